@@ -1,4 +1,4 @@
-"""Turns the decider's decisions into resize requests for the coordinator, one at a time.
+"""Turns scaling decisions into resize requests for the coordinator, one request at a time.
 
     planned     the sizes of the last decision that asked for a change
     requested   the sizes requested from the coordinator, until that operation ends
@@ -53,13 +53,13 @@ class ResizeRequest(msgspec.Struct, frozen=True):
 
     sizes: dict[str, int]
     strategy: str | None = None
-    """The view change strategy, or None for the coordinator's default."""
+    """How the cluster switches to the new sizes, as in `kittiwake scale --strategy`. None for the default."""
     grid: Grid | None = None
     """The matchers' partitions and copies, or None for one copy per partition."""
 
     @property
     def shape(self) -> dict[str, int]:
-        """The requested sizes, plus the partition count if the matcher layer changes."""
+        """The requested process count per layer, plus the partition count if the matcher layer changes."""
         return self.sizes | self._grid.sizes if MATCHER in self.sizes else self.sizes
 
     @property
@@ -83,7 +83,7 @@ class Memory(msgspec.Struct, frozen=True):
     paused: bool | None = None
     """The operator's override of the policy's `paused` flag, or None."""
     blocks: dict[str, Block] = {}
-    """The layers whose last scale-out was ineffective."""
+    """The layers whose growth was blocked because their last scale-out did not help."""
 
 
 class Entry(msgspec.Struct, kw_only=True):
@@ -91,7 +91,7 @@ class Entry(msgspec.Struct, kw_only=True):
 
     decision: Decision
     since_s: float
-    """Unix time of the first of the `repeats` decisions."""
+    """Unix time of the first of the consecutive equal decisions that this entry represents."""
     outcome: str = ""
     """`advised`, `waiting`, `requested`, `running`, `done`, `merged`, `refused`, `aborted`, or empty for no change."""
     reason: str = ""
@@ -107,9 +107,9 @@ class Failure(msgspec.Struct, frozen=True):
     sizes: dict[str, int]
     reason: str
     until_s: float
-    """The earliest time for a retry."""
+    """The earliest time at which the failed resize may be requested again."""
     count: int
-    """Number of consecutive failures for these sizes."""
+    """Number of consecutive failed requests for these layer sizes."""
 
 
 class Controller:
@@ -154,7 +154,7 @@ class Controller:
         return self._entries[-1].decision if self._entries else None
 
     def memory(self) -> Memory:
-        """Return the state to persist. The caller saves it whenever it changes."""
+        """Return the autoscaler state that must survive a restart. The caller saves it whenever it changes."""
         return Memory(self._mode, self._paused, dict(self._decider.effectiveness.blocks))
 
     def tick(self, now_s: float, signals: Signals) -> list[ResizeRequest]:

@@ -51,15 +51,15 @@ from autoscaler.stages.triggers import Scene
 from cluster.messages import MATCHER
 
 HORIZON_S = 30.0
-"""The forecast horizon until the duration of a transition has been measured."""
+"""How far ahead to forecast the load until the duration of a resize has been measured."""
 BETWEEN = "between evaluations"
-"""The value of `Decision.held` for intervals between two evaluations."""
+"""The reason (`Decision.held`) given for not scaling when the next evaluation is not due yet."""
 PLACEMENTS = 50
-"""Number of recent transition durations from which the forecast horizon is computed."""
+"""Number of recent resize durations used to choose how far ahead to forecast the load."""
 
 
 class Decider:
-    """Computes layer sizes from signals and a policy. `Controller` may override `mode` and `paused`."""
+    """Computes each layer's process count from cluster metrics and a scaling policy."""
 
     def __init__(self, policy: ScalingPolicy, capacity: Capacity, forecast: Forecast) -> None:
         self.policy = policy
@@ -119,7 +119,7 @@ class Decider:
         return self._evaluate(now_s, clock_s, signals)
 
     def _collect(self, now_s: float, signals: Signals) -> str:
-        """Store an interval's signals. Return the reason to skip the evaluation, or an empty string."""
+        """Store an interval's metrics. Return the reason not to evaluate the policy now, or an empty string."""
         if signals.placement_s is not None:
             self._placements.append(signals.placement_s)
         for watch in self._watches.values():
@@ -156,7 +156,7 @@ class Decider:
             watch.unsettled()
 
     def horizon_s(self) -> float:
-        """Return the forecast horizon: the configured value, or the 95th percentile of transition durations."""
+        """Return how far ahead to forecast: the configured time, or the 95th percentile of resize durations."""
         horizon = self.policy.forecast.horizon
         if horizon != "auto":
             return float(horizon)
@@ -209,7 +209,7 @@ class Decider:
         )
 
     def _shaped(self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision) -> LayerDecision:
-        """Add the current and target grids to the matcher layer's decision."""
+        """Add the current and target grids (partitions x copies) to the matcher layer's scaling decision."""
         assert self._reshaping is not None, "the policy names the matchers"
         grid, stage = self._reshaping.decide(now_s, scene, bounds, decision, self._layers[MATCHER].wanted)
         present = grid_of(scene.sizes)
@@ -227,9 +227,7 @@ class Decider:
         return signals.placeable if self.policy.guards.require_placeable else None
 
     def _ordered(self) -> list[str]:
-        """Return the layers in evaluation order: matchers first, and each layer after those its ratio triggers refer
-        to.
-        """
+        """Return the order in which to size the layers: matchers first, and each after any it is proportional to."""
         ordered: list[str] = []
 
         def add(layer: str) -> None:
@@ -243,7 +241,7 @@ class Decider:
         return ordered
 
     def _matured(self, now_s: float) -> bool:
-        """Return whether the last transition's effect can be measured: a third of a look-back period after warm-up.
+        """Return whether the last resize's effect can be measured: warm-up and a third of a look-back period passed.
 
         A full period would be more accurate, but further growth has to wait for this measurement.
         """
@@ -254,7 +252,7 @@ class Decider:
     def _transition(
         self, clock_s: float, signals: Signals, scene: Scene, decisions: dict[str, LayerDecision]
     ) -> tuple[dict[str, int], str]:
-        """Return the target sizes for one transition, and the reason if the transition is held back.
+        """Return the layer sizes to request in one resize, and the reason if the resize is postponed.
 
         Growth for an SLO has the highest priority, and shrinking the lowest.
         """
@@ -346,7 +344,7 @@ def _slo_asks(decision: LayerDecision) -> bool:
 
 
 def _cut(decision: LayerDecision, target: int, word: str, reason: str, grid: Grid | None = None) -> LayerDecision:
-    """Return the decision with its change reduced to `target`. `grid` defaults to the current grid."""
+    """Return the scaling decision with its target size limited to `target`. `grid` defaults to the current grid."""
     stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=word)
     grid = grid or decision.grid
     more = decision.why_not_more if decision.target <= target else f"transition: {reason}"

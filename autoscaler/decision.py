@@ -1,4 +1,4 @@
-"""The result of an evaluation, and the interfaces of the capacity model and the forecast that it uses."""
+"""The result of evaluating a scaling policy, and the interfaces of the capacity model and the load forecast."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from autoscaler.inputs.signals import Signals
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     trigger: str
     wanted: float | None = msgspec.field(name="wish")
-    """Number of slices before rounding up, or None if the trigger's signals are missing."""
+    """The process count that the trigger proposes, before rounding up. None if its metrics are missing."""
     reason: str
     partial: bool = False
-    """Whether some signals are missing. If so, the layer may grow but not shrink."""
+    """Whether some of the trigger's metrics are missing. If so, the layer may grow but not shrink."""
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
-    """The effect of one evaluation stage on a layer's slice count."""
+    """How one step of the policy evaluation changed a layer's proposed process count."""
 
     name: str
     before: float
@@ -35,7 +35,7 @@ class Estimate(msgspec.Struct, frozen=True, kw_only=True):
     """The capacity model's estimate for a layer at its current size. Unknown values are None."""
 
     rests_on: str = ""
-    """A sentence on the observations behind the estimate. Empty if the publication rate is unknown."""
+    """A sentence saying how much data the estimate is based on. Empty if the publication rate is unknown."""
     utilization: float | None = None
     capacity_per_s: float | None = None
     speedup: float | None = None
@@ -50,12 +50,12 @@ class LayerDecision(msgspec.Struct, frozen=True, kw_only=True):
     size: int
     target: int
     busy: float | None = None
-    """The busiest slice's busy fraction over the look-back period."""
+    """The fraction of time that the layer's busiest process worked, averaged over the look-back period."""
     proposals: tuple[Proposal, ...] = ()
     stages: tuple[Stage, ...] = ()
     estimate: Estimate = Estimate()
     missing: tuple[str, ...] = ()
-    """Names of the triggers that had no signals."""
+    """Names of the scaling triggers whose metrics were missing."""
     why_not_more: str = ""
     why_not_less: str = ""
     grid: Grid | None = None
@@ -84,21 +84,21 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int
     layers: tuple[LayerDecision, ...] = ()
     targets: dict[str, int] = {}
-    """The new size of each layer that changes. Matchers are also listed if only their grid changes."""
+    """The new size of each layer that changes. Matchers are also listed if they only trade copies for partitions."""
     strategy: str | None = None
     mode: str = "auto"
     held: str = ""
-    """Why nothing was evaluated or changed (`paused`, `transition`, `warm-up`, ...), or empty."""
+    """Why the policy was not evaluated or nothing was resized (`paused`, `transition`, `warm-up`, ...), or empty."""
     notes: tuple[str, ...] = ()
     """Findings about earlier decisions, such as an ineffective scale-out."""
     rate: float | None = None
     forecast_rate: float | None = None
     slo_left: dict[str, float] = {}
-    """Per objective, the remaining fraction of the slow window's error budget; negative if overspent."""
+    """Per latency objective, the fraction of the error budget left in its slow alert window; negative if overspent."""
     slo_burn: dict[str, dict[str, float]] = {}
     """The error budget burn rate per objective and window (`fast`, `slow`)."""
     slo_ms: dict[str, float] = {}
-    """Per objective, the measured latency quantile."""
+    """Per latency objective (SLO), the measured latency at its quantile, such as p99."""
     cost_per_hour: float = 0.0
     target_cost_per_hour: float = 0.0
     currency: str = "EUR"
@@ -111,10 +111,10 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
 class Prediction(msgspec.Struct, frozen=True, kw_only=True):
     size: int
     utilization: float
-    """The busiest slice's busy fraction. May exceed 1."""
+    """The fraction of time that the layer's busiest process would work. Above 1 means overload."""
     capacity_per_s: float
     speedup: float
-    """Capacity relative to a single slice."""
+    """The layer's capacity relative to its capacity with a single process."""
     efficiency: float
     karp_flatt: float | None = None
 
@@ -123,27 +123,27 @@ class Sizing(msgspec.Struct, frozen=True, kw_only=True):
     """The layer size that the capacity model recommends for a target utilisation."""
 
     size: int | None
-    """The smallest sufficient size, or None if no size is sufficient."""
+    """The fewest processes that stay within the target utilisation, or None if no number does."""
     best: int
     """Equal to `size`, or the size with the most capacity if none is sufficient."""
     reason: str
 
 
 class Capacity(Protocol):
-    """The decider's interface to the capacity model. Predictions are None until the model has enough data.
+    """The interface of the model that predicts each layer's capacity. Predictions are None until it has enough data.
 
     In all methods, `rate` is in publications per second and `subscriptions` is the total over all partitions. `sizes`
     lists every layer and `grid.PARTITIONS`; a `size` argument overrides the layer's entry.
     """
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Train the model on one interval. Do not call this during a transition or its warm-up."""
+        """Train the model on one interval's metrics. Do not call this during a resize or the warm-up after it."""
         ...
 
     def predict(
         self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]
     ) -> Prediction | None:
-        """Predict the layer's utilisation and capacity with `size` slices."""
+        """Predict the layer's utilisation and capacity with `size` processes."""
         ...
 
     def best_size(
@@ -156,7 +156,7 @@ class Capacity(Protocol):
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Return the smallest size up to `limit`, or the smallest of `grids`, that stays within `utilization`."""
+        """Return the smallest layer size that stays within `utilization`, choosing from `grids` or up to `limit`."""
         ...
 
     def can_help(
@@ -166,7 +166,7 @@ class Capacity(Protocol):
         ...
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate a matcher's busy fractions. Never None, because the estimate is only used to compare grids."""
+        """Estimate a matcher's time shares for matching and subscription changes. A rough guess, never None."""
         ...
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
@@ -175,16 +175,16 @@ class Capacity(Protocol):
 
 
 class Forecast(Protocol):
-    """The decider's interface to the publication rate forecast and the schedule."""
+    """The interface for anticipating load: the publication rate forecast and the policy's cron schedule."""
 
     def observe(self, now_s: float, rate: float | None) -> None:
         """Record one interval's publication rate, or None if it is missing."""
         ...
 
     def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the peak publication rate expected within the horizon, or None if there is no forecast."""
+        """Return the peak publication rate expected in the next `horizon_s` seconds, or None without a forecast."""
         ...
 
     def floors(self, now_s: float, horizon_s: float) -> dict[str, int]:
-        """Return the minimum size that the schedule requires of each layer within the horizon."""
+        """Return each layer's minimum size in the next `horizon_s` seconds, according to the cron schedule."""
         ...

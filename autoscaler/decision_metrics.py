@@ -8,7 +8,7 @@ from autoscaler.decision import Decision
 from cluster.metrics.series import Values
 
 TOTAL = "decision"
-"""The value of the `trigger` label for the final target size."""
+"""The `trigger` label of the desired-replicas series that shows the final decision, not one trigger's proposal."""
 
 
 class DecisionMetrics:
@@ -21,7 +21,7 @@ class DecisionMetrics:
         self._evaluated: Decision | None = None
 
     def add(self, decision: Decision) -> None:
-        """Count a decision. Do not pass the empty decisions made between evaluations."""
+        """Count a scaling decision. Do not pass the empty decisions made between two policy evaluations."""
         self._last = decision
         if not decision.layers:
             return

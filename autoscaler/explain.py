@@ -31,7 +31,7 @@ def document(controller: Controller, count: int, timezone: str = "UTC") -> dict[
 
 
 def text_of(explained: dict[str, Any]) -> str:
-    """Format a `document` as text. The latest decision and those with changes show all stages; others take a line."""
+    """Format the result of `document` as text. Only the latest decision and those with changes are shown in full."""
     entries = [msgspec.convert(one, Entry) for one in explained["decisions"]]
     zone = ZoneInfo(explained["timezone"])
     state = "paused" if explained["paused"] else explained["mode"]
@@ -119,7 +119,7 @@ def _layer(decision: LayerDecision) -> list[str]:
 
 
 def _stages(stages: Sequence[Stage]) -> list[str]:
-    """Format the stages in order. Consecutive stages that did not change the size share a line."""
+    """Format a decision's evaluation stages. Consecutive stages that did not change the size share a line."""
     lines: list[str] = []
     passed: list[str] = []
 

@@ -43,7 +43,7 @@ class Grid(msgspec.Struct, frozen=True):
 
     @property
     def sizes(self) -> dict[str, int]:
-        """This grid as entries of a mapping of layer sizes."""
+        """The matcher count and the partition count, keyed as in a mapping of layer sizes."""
         return {MATCHER: self.size, PARTITIONS: self.partitions}
 
     def kept_in(self, other: Grid) -> int:
@@ -77,7 +77,7 @@ class Work(NamedTuple):
 
 
 class Bounds(NamedTuple):
-    """Limits on a matcher grid. `least` and `most` bound the total number of processes."""
+    """Limits on the matchers' partition and copy counts. `least` and `most` bound the total number of processes."""
 
     least: int = 1
     most: int = 2047
@@ -107,7 +107,7 @@ class Bounds(NamedTuple):
 
 
 def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
-    """Return the grids on the upper convex hull of capacity against process count, smallest first.
+    """Return the grids (partitions x copies) with the best capacity for their size (upper convex hull), smallest first.
 
     A grid below the hull, such as 3 x 1 between 2 x 1 and 2 x 2, would move subscriptions for a small gain, and the
     next scale-out would move them back. `work` maps a partition count to a matcher's work.
@@ -134,7 +134,7 @@ def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
 
 @dataclass(frozen=True)
 class Ladder:
-    """The allowed sizes of a layer: its current `size` and the sizes of the ascending `grids`.
+    """The process counts that a layer may have: its current `size`, and that of each partitions x copies grid.
 
     Without grids, every size is allowed. Only the matcher layer has grids.
     """
@@ -153,7 +153,7 @@ class Ladder:
         return self._sizes[max(bisect_right(self._sizes, wanted) - 1, 0)] if self.grids else wanted
 
     def away(self, wanted: int) -> int:
-        """Round `wanted` away from the current size, so that a rate limit still allows one step."""
+        """Round `wanted` to an allowed size, away from the current one, so that a rate limit still allows one step."""
         return self.up(wanted) if wanted >= self.size else self.down(wanted)
 
     def between(self, low: int, high: int) -> Sequence[int]:

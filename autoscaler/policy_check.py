@@ -144,7 +144,7 @@ def _trigger(policy: ScalingPolicy, layer: str, trigger: Trigger) -> Iterator[tu
 
 
 def _ratios(layers: dict[str, LayerPolicy]) -> Found:
-    """Find cycles of ratio triggers, which would make their layers grow without end."""
+    """Find layers that are sized in ratio to each other in a cycle, which would make them grow without end."""
     edges = {
         layer: [(place, one.of) for place, one in enumerate(policy.triggers) if isinstance(one, Ratio)]
         for layer, policy in layers.items()

@@ -76,7 +76,7 @@ def load_interest(path: str | FilePath) -> Interest:
 
 
 def policy_of(text: bytes, source: str = "the policy", folder: FilePath = FilePath()) -> ScalingPolicy:
-    """Parse a policy from YAML, inlining the `capacity.interest` file relative to `folder`. Raises as `load_policy`."""
+    """Parse a policy from YAML, and load the workload summary it names from `folder`. Raises like `load_policy`."""
     document = Lines(text, source)
     if isinstance(document.value, dict) and "apiVersion" not in document.value:
         others = [key for key in document.value if key in CLUSTER_KEYS]

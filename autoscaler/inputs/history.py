@@ -1,4 +1,4 @@
-"""Stores the signals of recent intervals and averages them over the look-back period.
+"""Stores the cluster's recent metrics (signals) and averages them over the policy's look-back period.
 
 The history is cleared on every resize, because the load was distributed differently before.
 
@@ -19,26 +19,26 @@ from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals
 from cluster.messages import MATCHER
 
 FRESH: Final = 2
-"""A slice counts as reporting only if it has a value in one of this many latest intervals."""
+"""A broker process counts as reporting only if it sent metrics in one of this many latest intervals."""
 
 
 SURGE: Final = 1.5
-"""The load is surging if each of the FRESH latest rates is at least this multiple of the mean rate."""
+"""The load is surging if the last FRESH publication rates are all at least this multiple of the mean rate."""
 STEADY: Final = 30
-"""Length of the long-term average, in look-back periods."""
+"""Length of the long-term average of each process's utilisation, in look-back periods."""
 
 
 class Seen(NamedTuple):
     """A layer's metric, aggregated over the look-back period."""
 
     value: float | None
-    """None if no slice reported."""
+    """The aggregated metric, or None if none of the layer's processes reported it."""
     whole: bool
-    """Whether all slices reported."""
+    """Whether all of the layer's processes reported the metric."""
 
 
 class Interval(NamedTuple):
-    """One interval's signals, with the slices indexed by layer and slot."""
+    """One interval's cluster metrics, with the per-process metrics indexed by layer and slot number."""
 
     at_s: float
     signals: Signals
@@ -46,7 +46,7 @@ class Interval(NamedTuple):
 
 
 class History:
-    """The signals of the last `keep_s` seconds, oldest first."""
+    """The cluster metrics of the last `keep_s` seconds, oldest first."""
 
     def __init__(self, look_back_s: float, keep_s: float) -> None:
         self._look_back_s = look_back_s
@@ -76,7 +76,7 @@ class History:
 
     @property
     def last(self) -> Signals:
-        """The latest interval's signals. The history must not be empty."""
+        """The latest interval's metrics. The history must not be empty."""
         return self._all[-1].signals
 
     def rate(self) -> float | None:
@@ -105,17 +105,17 @@ class History:
         return newest is not None and bool(mean) and newest >= SURGE * (mean or 0.0) and self.surge() == 1.0
 
     def busiest(self, layer: str) -> Seen:
-        """Return the busiest slice's busy fraction, averaged over the look-back period."""
+        """Return the utilisation of the layer's busiest process, averaged over the look-back period."""
         means, whole = self._means(layer, lambda one: one.useful_share)
         return Seen(max(means, default=None), whole)
 
     def busiest_of_late(self, layer: str) -> float | None:
-        """Return the busiest slice's busy fraction over the FRESH latest intervals, or None if no slice reported."""
+        """Return the utilisation of the layer's busiest process in the last FRESH intervals, or None if unknown."""
         means, _ = self._means(layer, lambda one: one.useful_share, FRESH)
         return max(means, default=None)
 
     def steady(self, layer: str) -> float | None:
-        """Return the busiest slice's long-term busy fraction, or None if no slice reported.
+        """Return the long-term utilisation of the layer's busiest process, or None if no process reported.
 
         This is an exponential moving average over STEADY look-back periods, restarted at each resize.
         """
@@ -123,7 +123,7 @@ class History:
         return max(means, default=None)
 
     def used(self) -> float | None:
-        """Return the sum of all slices' busy fractions, in cores, or None if no slice reported.
+        """Return the total utilisation of all broker processes, in cores, or None if no process reported.
 
         Time that a slice spends waiting for a core counts as busy.
         """
@@ -141,12 +141,12 @@ class History:
         return tuple(max(pair, key=lambda one: one.busy or 0.0) for pair in pairs)
 
     def idlest(self, layer: str) -> float | None:
-        """Return the least busy slice's busy fraction, or None if no slice reported."""
+        """Return the utilisation of the layer's least busy process, or None if no process reported."""
         means, _ = self._means(layer, lambda one: one.useful_share)
         return min(means, default=None)
 
     def processed(self, layer: str) -> float | None:
-        """Return a layer's throughput in publications per second, or None unless all slices reported.
+        """Return a layer's throughput in publications per second, or None unless all its processes reported.
 
         Every matcher partition processes every publication, so the slowest partition (the sum of its copies) counts.
         """
@@ -166,7 +166,7 @@ class History:
         return Seen(sum(means) if means else None, whole)
 
     def sum_of(self, layer: str, value: Callable[[SliceSignals], float | None]) -> Seen:
-        """Sum the latest known value of a slowly changing metric over a layer's slices.
+        """Sum the latest known value of a slowly changing metric, such as memory use, over a layer's processes.
 
         The copies of a matcher partition hold the same subscriptions, so only their maximum counts.
         """
@@ -184,7 +184,7 @@ class History:
         return Seen(sum(max(values, default=0) for values in known), len(newest) == len(slots))
 
     def match_windows(self, layer: str, count: int, least_s: float, most_s: float) -> tuple[dict[int, Spread], bool]:
-        """Return each slot's match times over its last `count` publications, and whether every slot has reported any.
+        """Return each matcher's match times over its last `count` publications, and whether all matchers reported.
 
         A window spans at least `least_s`, and is complete after `most_s` even with fewer publications. Slots with an
         incomplete window are omitted.
@@ -221,14 +221,14 @@ class History:
     def _means(
         self, layer: str, value: Callable[[SliceSignals], float | None], count: int | None = None
     ) -> tuple[list[float], bool]:
-        """Return the means of `_by_slot`, and whether every slice has one."""
+        """Return each process's recent mean of a metric, and whether all of the layer's processes have one."""
         means = self._by_slot(layer, value, count)
         return list(means.values()), bool(means) and len(means) == len(self._slots(layer))
 
     def _by_slot(
         self, layer: str, value: Callable[[SliceSignals], float | None], count: int | None = None
     ) -> dict[int, float]:
-        """Return each slice's mean over the look-back period, or the `count` newest intervals of it."""
+        """Return each process's mean of a metric over the look-back period, or over its `count` newest intervals."""
         recent = [interval.slices.get(layer, {}) for interval in self._recent()[:count]]
         means: dict[int, float] = {}
         for slot in self._slots(layer):

@@ -1,4 +1,4 @@
-"""Computes the autoscaler's `Signals` from the reports that slices send to the coordinator.
+"""Computes the autoscaler's input metrics (`Signals`) from the reports that broker processes send to the coordinator.
 
 Reports contain cumulative counters. A rate is the difference of two reports divided by the time between them on the
 slice's own clock, so a late report does not look like a rising rate. An incarnation's first report yields no rates.
@@ -20,13 +20,13 @@ from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, rate
 from cluster.metrics.observed import Observed
 
 STALE = 3.0
-"""Number of intervals without a report after which a slice's values are unknown."""
+"""Number of intervals without a report after which a broker process's metrics count as unknown."""
 
 NOTIFICATIONS = {CONNECTION_POINT: "notifications", EXIT_POINT: "notifications"}
 
 
 class _Load(NamedTuple):
-    """A node's core count, its busy cores, and the cores used by the reporting slice, in one interval."""
+    """A node's core count, its busy cores, and the cores used by the reporting process, in one interval."""
 
     cores: int
     busy: float
@@ -35,7 +35,7 @@ class _Load(NamedTuple):
 
 @dataclass(slots=True)
 class _Known:
-    """A slice's latest report, its arrival time, and the values derived from it."""
+    """A broker process's latest metrics report, its arrival time, and the values derived from it."""
 
     incarnation: int
     report: Report
@@ -49,7 +49,7 @@ class _Known:
 
 
 class Observer:
-    """Converts slice reports, which arrive every `interval_ms`, to signals. Call `signals` once per interval."""
+    """Converts the broker processes' periodic reports to autoscaler metrics. Call `signals` once per interval."""
 
     def __init__(self, interval_ms: int) -> None:
         self._interval_ms = interval_ms
@@ -61,7 +61,7 @@ class Observer:
     def signals(
         self, observed: Observed, *, placeable: int | None = None, cores: Mapping[str, float] | None = None
     ) -> Signals:
-        """Return the signals for the time since the previous call.
+        """Return the cluster's metrics for the time since the previous call.
 
         Args:
             placeable: How many more slices can be placed, or None if unknown.
@@ -134,7 +134,7 @@ class Observer:
     def _nodes(
         self, observed: Observed, slices: tuple[SliceSignals, ...], cores: Mapping[str, float]
     ) -> tuple[NodeSignals, ...]:
-        """Return the load of every node, or an empty tuple if the load of any node with slices is unknown."""
+        """Return every node's CPU load, or an empty tuple if it is unknown for any node with broker processes."""
         by_host: dict[str, list[_Load]] = {one.host: [] for one in observed.slices.values()}
         for one in slices:
             peer = Peer(one.layer, one.slot)
@@ -156,7 +156,7 @@ class Observer:
         return tuple(sorted(found, key=lambda one: one.host))
 
     def _placement_s(self, observed: Observed) -> float | None:
-        """Return the duration of the operation that finished since the previous call, or None if none did."""
+        """Return the duration of the cluster operation (such as a resize) finished since the last call, or None."""
         number = None if observed.last_done is None else observed.last_done[0]
         ended = self._begun and number != self._operation
         self._begun = True

@@ -1,4 +1,4 @@
-"""The Parquet format of recorded signals, which lets a policy be replayed against a cluster's history.
+"""The Parquet format of recorded cluster metrics, which lets a scaling policy be replayed against past load.
 
 Each interval has one row for the cluster (`layer` is `cluster`, `slot` is null), followed by one row per slice. Rows
 are in time order, and `at_s` is the Unix time at the interval's end. A null means "not reported", never 0.
@@ -96,7 +96,7 @@ class RecordingError(KittiwakeError):
 
 
 def rows_of(at_s: float, signals: Signals) -> Iterator[Row]:
-    """Yield the table rows for one interval: the cluster's row, then one per slice."""
+    """Yield the table rows for one metrics interval: one for the cluster, then one per broker process."""
     yield {
         "at_s": at_s,
         "interval_s": signals.interval_s,
@@ -149,7 +149,7 @@ def check_schema(schema: pa.Schema, name: str) -> None:
 
 
 def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signals]]:
-    """Group rows into (Unix time, signals) pairs. Raises RecordingError if the rows are inconsistent."""
+    """Group a recording's rows into (Unix time, metrics) pairs. Raises RecordingError if they are inconsistent."""
     last = float("-inf")
     for at_s, group in itertools.groupby(rows, key=lambda row: row["at_s"]):
         if at_s is None or at_s <= last:

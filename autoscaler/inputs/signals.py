@@ -50,18 +50,18 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     useful_share: float | None = None
     """The busy fraction (0 to 1): time spent working, not waiting for input, credit or a lock."""
     backlog_messages: int | None = None
-    """Publications or match results queued in the slice's incoming lanes at the interval's end."""
+    """Publications or match results queued on the links into this process at the interval's end."""
     backlog_bytes: int | None = None
     match_ms: Spread | None = None
     """Match time per publication. Matchers only."""
     publications_per_s: float | None = None
     notifications_per_s: float | None = None
-    """Notifications that an exit point released, or that a connection point sent to clients."""
+    """Notifications per second that an exit point passed on, or that a connection point sent to clients."""
     subscriptions: int | None = None
     connections: int | None = None
     rss_bytes: int | None = None
     partition: int | None = None
-    """A matcher's partition index, or None while it is being filled.
+    """A matcher's partition index, or None while a new matcher is still receiving its subscriptions.
 
     If no matcher has one, as in older recordings, each matcher is its own partition.
     """
@@ -73,24 +73,24 @@ class NodeSignals(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     cores: float
     busy: float | None = None
-    """Cores in use by any program, or None if the node has no slice to report it."""
+    """Cores in use by any program, or None if no broker process runs on the node to report it."""
     slices: float | None = None
-    """Cores in use by slices."""
+    """Cores in use by broker processes (slices)."""
 
 
 class Signals(msgspec.Struct, frozen=True, kw_only=True):
     interval_s: float
     epoch: int
     sizes: dict[str, int]
-    """The slice count of every layer at the interval's end. For matchers, partitions times copies."""
+    """The process count of every layer at the interval's end. For matchers, partitions times copies."""
     transition: bool = False
     """Whether a scale, replace or recovery operation ran at any time in the interval."""
     placeable: int | None = None
-    """How many more slices Ray could place. None if unknown, or if slices reserve no resources."""
+    """How many more broker processes Ray has resources for. None if unknown, or if they reserve no resources."""
     cores: float | None = None
     """Total cores of all nodes."""
     nodes: tuple[NodeSignals, ...] = ()
-    """Sorted by host. Empty if the load of any node with slices is unknown."""
+    """Each node's CPU load, sorted by host. Empty if it is unknown for any node with broker processes."""
     publications_per_s: float | None = None
     notifications_per_s: float | None = None
     delay: Histogram | None = None
@@ -98,9 +98,9 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     subscribe_ack: Histogram | None = None
     """Latency from receiving a subscription until acknowledging it."""
     placement_s: float | None = None
-    """Duration of the last operation that finished in this interval, including process starts."""
+    """Duration of the last cluster operation (such as a resize) finished in this interval, including process starts."""
     slices: tuple[SliceSignals, ...] = ()
-    """Every slice of the view, sorted by layer and slot. A slice that did not report has only None values."""
+    """The metrics of every broker process, sorted by layer and slot. They are None for one that did not report."""
 
     def of(self, layer: str) -> tuple[SliceSignals, ...]:
         return tuple(one for one in self.slices if one.layer == layer)

@@ -33,16 +33,16 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 NOISE_FLOOR = 0.01
 NOISE_SHARE = 0.05
-"""The assumed standard deviation of a measured busy fraction is NOISE_FLOOR + NOISE_SHARE * the fraction."""
+"""The assumed standard deviation of a measured utilisation is NOISE_FLOOR + NOISE_SHARE * that utilisation."""
 
 OVERLOAD_NOISE = 0.2
 """The assumed standard deviation of the busy fraction of an overloaded layer, whose batches are unusually large."""
 
 LEAST_RATE = 1.0
-"""Intervals with fewer publications and subscription changes per second are ignored, as idle overhead dominates."""
+"""Intervals with fewer publications and subscription changes per second than this are too idle to train the model."""
 
 SATURATED = 0.97
-"""At this busy fraction a slice may be saturated, so its busy time no longer reflects the offered load."""
+"""At this utilisation a process may be saturated, so its busy time no longer reflects the offered load."""
 
 OVERLOADED = 0.9
 """Minimum busy fraction at which a layer can count as overloaded."""
@@ -51,10 +51,10 @@ WAITING_S = 0.05
 """A busy layer is overloaded if its backlog exceeds this many seconds of input."""
 
 SKEW_SHARE = 0.02
-"""Weight of one observation in the moving average of the skew, which adapts within a minute or two."""
+"""Weight of one observation in the moving average of a layer's load imbalance (busiest process / average process)."""
 
 COUNT_MAX = 2047
-"""Maximum number of slices per layer (`cluster.coordinator.target.MAX_SLOTS`)."""
+"""Maximum number of processes per layer (`cluster.coordinator.target.MAX_SLOTS`)."""
 
 VAGUE = 2.0
 """Relative errors above this value are described in words instead of printed as a percentage."""
@@ -68,7 +68,7 @@ PLURAL = {
 
 
 class Observation(NamedTuple):
-    """The mean and maximum busy fraction (0 to 1) in one interval, for each layer whose slices all reported."""
+    """One interval's load, and the mean and maximum utilisation (0 to 1) of each layer whose processes all reported."""
 
     sizes: Sizes
     load: Load
@@ -84,10 +84,10 @@ class Observation(NamedTuple):
 
 @dataclass(frozen=True)
 class Need:
-    """The number of slices that a load requires, with an explanation for the operator."""
+    """The number of processes that a layer needs for a load, with an explanation for the operator."""
 
     count: int | None
-    """None if no number of slices is enough."""
+    """The required process count, or None if no number of processes is enough."""
     reason: str
     grid: Grid | None = None
     """For the matcher layer, the partitions and copies that make up `count`."""
@@ -100,13 +100,13 @@ class Confidence(NamedTuple):
     sizes: int
     """Number of distinct cluster sizes that were observed."""
     error: float
-    """Standard deviation divided by the prediction."""
+    """The prediction's relative error: its standard deviation divided by its value."""
     words: str
-    """The other fields as a sentence for the operator."""
+    """The observation count and the expected error as a sentence for the operator."""
 
 
 def observation(signals: Signals) -> Observation | None:
-    """Convert an interval's signals to an observation for the capacity model.
+    """Convert an interval's cluster metrics to a training sample for the capacity model.
 
     Returns None during a transition, or if the publication rate or subscription count is missing. Layers with a
     saturated or non-reporting slice are omitted.
@@ -144,7 +144,7 @@ def _overload(signals: Signals, load: Load) -> tuple[Load, float] | None:
 
 
 def size_key(sizes: Sizes) -> tuple[int, ...]:
-    """Return the sizes of LAYERS, followed by the number of partitions."""
+    """Return a hashable key for a cluster size: each layer's process count, then the matcher partition count."""
     return (*(sizes[layer] for layer in LAYERS), partitions_of(sizes))
 
 
@@ -177,7 +177,7 @@ class CapacityModel:
         self._misfits = dict.fromkeys(LAYERS, 1.0)
 
     def observe(self, seen: Observation) -> None:
-        """Update the fitted coefficients and the skew with one interval's measurements."""
+        """Update each layer's fitted costs and load imbalance (skew) with one interval's measurements."""
         self.observations += 1
         key = size_key(seen.sizes)
         rate = seen.load.publications_per_s
@@ -203,38 +203,38 @@ class CapacityModel:
         return {layer: dict(zip(NAMES[layer], self._fits[layer].solve(), strict=True)) for layer in LAYERS}
 
     def skew(self, layer: str, count: int) -> float:
-        """Return the ratio of the busiest slice's load to the average of `count` slices (at least 1)."""
+        """Return the ratio of the busiest process's load to the average, in a layer of `count` (at least 1.0)."""
         return max(1.0, self._skews[layer]) if count > 1 else 1.0
 
     # Predictions for a size
 
     def busy(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Predict the average slice's busy fraction, including wake-up overhead. The result may exceed 1."""
+        """Predict the utilisation of a layer's average process, including waking from idle. May exceed 1."""
         values = self._fits[layer].solve()
         return self.seconds(layer, sizes, load) * load.publications_per_s + wakes(layer, sizes, load) * values[-1]
 
     def seconds(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Predict an average slice's busy seconds per publication that enters the cluster, excluding wake-ups."""
+        """Predict an average process's busy seconds per publication entering the cluster, without idle wake-ups."""
         row = terms(layer, sizes, load)
         return sum(term * value for term, value in zip(row, self._fits[layer].solve(), strict=False))
 
     def work(self, partitions: int, load: Load) -> Work:
-        """Predict an average matcher's busy fractions with this many partitions and one copy of each."""
+        """Predict a matcher's time shares for matching and subscription changes, with one copy per partition."""
         sizes, rate = {MATCHER: partitions}, load.publications_per_s
         matching = rate * self.seconds(MATCHER, sizes, load._replace(changes_per_s=0.0))
         return Work(matching, rate * self.seconds(MATCHER, sizes, load) - matching)
 
     def utilisation(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Predict the busiest slice's busy fraction, excluding wake-up overhead."""
+        """Predict the utilisation of the layer's busiest process, excluding the cost of waking from idle."""
         return self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load) * load.publications_per_s
 
     def capacity(self, layer: str, sizes: Sizes, load: Load, target: float = 1.0) -> float:
-        """Return the publication rate at which the layer's busiest slice reaches the `target` utilisation."""
+        """Return the publication rate at which the layer's busiest process reaches the `target` utilisation."""
         each = self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load)
         return target / each if each > 0 else math.inf
 
     def machine_capacity(self, sizes: Sizes, load: Load, target: float = 1.0) -> float:
-        """Return the publication rate at which all slices together saturate their shared cores."""
+        """Return the publication rate at which all broker processes together saturate their shared cores."""
         if self.cores is None:
             return math.inf
         each = sum(sizes[layer] * self.seconds(layer, sizes, load) for layer in LAYERS)
@@ -250,7 +250,7 @@ class CapacityModel:
     # Sizes for a load
 
     def need(self, layer: str, sizes: Sizes, load: Load, target: float, count_max: int = COUNT_MAX) -> Need:
-        """Return the smallest layer size at which the busiest slice stays within the `target` utilisation (0 to 1).
+        """Return the smallest layer size at which the busiest process stays within the `target` utilisation (0 to 1).
 
         The other layers keep their `sizes`.
         """
@@ -276,11 +276,11 @@ class CapacityModel:
         return Need(count, _keep(count, skew * (fixed + shared / count), load, target))
 
     def grids(self, bounds: Bounds, load: Load) -> list[Grid]:
-        """Return the efficient matcher grids for a load, smallest first; see `efficient_grids`."""
+        """Return the matcher grids (partitions x copies) that are worth their size at this load, smallest first."""
         return efficient_grids(bounds, lambda partitions: self.work(partitions, load))
 
     def grid_need(self, grids: Sequence[Grid], load: Load, target: float) -> Need:
-        """Return the first grid in which the busiest matcher stays within the `target` utilisation (0 to 1)."""
+        """Return the first grid (partitions x copies) whose busiest matcher stays within the `target` utilisation."""
         for grid in grids:
             busy = self.utilisation(MATCHER, grid.sizes, load)
             if busy <= target + 1e-9:

@@ -1,4 +1,4 @@
-"""The cost formula of each layer, and the default values of its coefficients.
+"""The formula for each layer's processing time under a load, and the default values of its coefficients.
 
 With L publications and C subscription changes per second, S subscriptions, rho notifications per publication, n
 connection points, p access points, N partitions of K copies, and k exit points, a slice's busy fraction is:
@@ -39,13 +39,13 @@ from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 WAKES: Final = 1000.0
-"""The publication rate at which half of the publications find the process already awake."""
+"""The publication rate at which half of the publications arrive while the process is awake, saving a wake-up."""
 
 Sizes = Mapping[str, int]
-"""The slice count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
+"""The process count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
 
 Coefficients = dict[str, dict[str, float]]
-"""Layer -> coefficient name -> seconds per unit of the coefficient's term."""
+"""The fitted costs, by layer and coefficient name, in seconds per unit of work (such as one publication)."""
 
 NAMES: Final[dict[str, tuple[str, ...]]] = {
     CONNECTION_POINT: ("f", "g", "u", "w"),
@@ -63,13 +63,13 @@ PRIOR: Final[Coefficients] = {
 
 SPREAD: Final = 30.0
 WAKE_SPREAD: Final = 2.0
-"""Relative standard deviations of the default coefficients, for work and for wake-ups.
+"""Relative standard deviations of the default cost coefficients, for processing and for waking from idle.
 
 A subscription may cost a hundred times the default (string patterns), but a wake-up costs about the same everywhere.
 """
 
 FLOOR: Final = 0.3
-"""Lower bound of a work coefficient, as a fraction of its default.
+"""Lower bound of a fitted processing cost, as a fraction of its default.
 
 At low rates wake-up noise hides the work, and an unbounded fit would predict almost infinite capacity.
 """
@@ -95,7 +95,7 @@ class Load(NamedTuple):
 
 
 def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
-    """Return a layer's cost terms in the order of NAMES, without the wake-up term `w`.
+    """Return the amounts of work that a layer's cost coefficients (NAMES, except the wake-up cost `w`) multiply.
 
     Their dot product with the coefficients is a slice's busy seconds per publication, including subscription changes.
     """
@@ -113,7 +113,7 @@ def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
 
 
 def wakes(layer: str, sizes: Sizes, load: Load) -> float:
-    """Return the wake-ups per second that a load causes in a slice that is not saturated."""
+    """Return how many times per second a load wakes an unsaturated broker process from idle."""
     events = load.publications_per_s + load.changes_per_s
     copies = sizes[MATCHER] / partitions_of(sizes) if layer == MATCHER else 1.0
     return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES)

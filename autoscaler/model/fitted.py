@@ -1,4 +1,4 @@
-"""Adapts the capacity model to the decider's `Capacity` interface.
+"""Trains the capacity model on live metrics, and exposes it to scaling decisions through the `Capacity` interface.
 
 The decider supplies only the publication rate and the subscription count. Notifications per publication and the rate of
 subscription changes are moving averages of recent intervals.
@@ -23,7 +23,7 @@ LEAST_OBSERVATIONS: Final = 5
 
 OFF_POINTS: Final = 0.1
 OFF_SHARE: Final = 0.3
-"""A predicted utilisation is used only if its standard deviation is within OFF_POINTS or within this fraction of it."""
+"""A predicted utilisation is used only if its error is within OFF_POINTS (absolute) or this fraction (relative)."""
 
 RECENT: Final = 0.02
 """Weight of one interval in the moving average of notifications per publication."""
@@ -32,11 +32,11 @@ CHANGE_INTERVALS: Final = 10
 """Intervals in the average of subscription changes. Kept short, so that the burst at start-up soon drops out."""
 
 GAIN: Final = 0.01
-"""Minimum relative capacity increase for additional slices to count as helpful."""
+"""Minimum relative capacity increase for additional processes to count as helpful."""
 
 
 class FittedCapacity:
-    """A capacity model that is trained on the cluster's signals.
+    """A capacity model that is trained on the cluster's metrics.
 
     Args:
         interest: A workload summary that sets the initial coefficients; see `costs.prior`.
@@ -50,7 +50,7 @@ class FittedCapacity:
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Train the model on one interval. Intervals with a transition or without a publication rate are ignored."""
+        """Train the model on one interval's metrics, unless it had a resize or its publication rate is missing."""
         if not signals.transition and (changes := signals.changes_per_s) is not None:
             self._changes.append(changes)
         seen = observation(signals)
@@ -68,7 +68,7 @@ class FittedCapacity:
         return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate a matcher's busy fractions, regardless of the model's confidence."""
+        """Estimate a matcher's time shares for matching and subscription changes, however uncertain the model is."""
         return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:
@@ -86,7 +86,7 @@ class FittedCapacity:
     def predict(
         self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]
     ) -> Prediction | None:
-        """Predict the layer's performance with `size` slices. The utilisation includes wake-up overhead."""
+        """Predict the layer's performance with `size` processes. The utilisation includes waking from idle."""
         then, load = {**sizes, layer: size}, self.load(rate, subscriptions)
         if not self.knows(layer, then, load):
             return None
@@ -113,7 +113,7 @@ class FittedCapacity:
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Return the smallest size that stays within `utilization`, ignoring wake-ups, which decrease under load."""
+        """Return the smallest layer size within `utilization`. Ignores idle wake-ups, which decrease under load."""
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None

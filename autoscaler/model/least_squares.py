@@ -21,16 +21,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 RECENT = 200.0
-"""Effective number of rows per cell: about seven minutes at one row per two seconds."""
+"""Number of recent measurements that count per cluster size: about seven minutes at one per two seconds."""
 
 HALF_LIFE = 40_000.0
-"""Number of rows after which an inactive cell's weight halves: about a day at one row per two seconds."""
+"""Number of measurements after which those of an unused cluster size lose half their weight: about a day."""
 
 STALE = 20
-"""Maximum number of rows between two solutions of the fit. Cells with few rows trigger a solution sooner."""
+"""The fit is solved again after at most this many new measurements, and sooner while a cluster size has few."""
 
 MAX_CELLS = 64
-"""Maximum number of cells. The cell with the lowest weight is evicted first."""
+"""Maximum number of cluster sizes (cells) with stored measurements. The one with the lowest weight is evicted first."""
 
 SLACK = 1e-9
 
@@ -44,9 +44,9 @@ class Cell:
     products: Floats
     targets: Floats
     rows: float = 0.0
-    """Effective number of rows, after decay."""
+    """Effective number of measurements at this cluster size, after decay."""
     touched: int = 0
-    """The fit's total row count when this cell was last updated."""
+    """The fit's total measurement count when this cluster size was last measured, which gives the data's age."""
 
 
 @dataclass

@@ -22,7 +22,7 @@ from autoscaler.model.costs import Load, wakes
 from cluster.messages import MATCHER
 
 RECENT: Final = 0.01
-"""Weight of one observation in the moving averages of a cluster size."""
+"""Weight of one observation in the moving averages of load and utilisation kept for each cluster size."""
 
 MAX_SIZES: Final = 64
 """Maximum number of cluster sizes tracked. The one with the fewest observations is evicted first."""
@@ -37,12 +37,12 @@ class _Measured:
 
     load: Load
     shares: dict[str, float]
-    """Per layer, the busiest slice's busy fraction, excluding wake-ups."""
+    """Per layer, the utilisation of the busiest process, excluding the cost of waking from idle."""
     observations: int = 0
 
     @property
     def capacity(self) -> float:
-        """The publication rate that would saturate the cluster's busiest slice."""
+        """The publication rate that would saturate the cluster's busiest process."""
         busiest = max(self.shares.values())
         return self.load.publications_per_s / busiest if busiest > 0 else float("inf")
 
@@ -58,7 +58,7 @@ class SizeResult:
     speedup: float
     efficiency: float
     karp_flatt: float | None
-    """None for a single matcher."""
+    """The Karp-Flatt metric: the fraction of the work that matchers cannot share. None for a single matcher."""
     base: str
     """Whether the single-matcher baseline was "measured" or "predicted"."""
 

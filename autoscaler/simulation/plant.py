@@ -23,7 +23,7 @@ from autoscaler.model.costs import Load
 from cluster.messages import MATCHER
 
 NEARLY_ALL: Final = 0.999
-"""The cap on utilisation in the waiting time formula. Load beyond it accumulates as a backlog."""
+"""The cap on utilisation in the queueing formula, which divides by 1 - utilisation. Excess load becomes backlog."""
 
 WORK_MS: Final = 0.5
 """Mean latency of a nearly idle layer, measured at 1,000 publications per second."""
@@ -109,7 +109,7 @@ class Resizing:
 
 
 def slice_of(layer: str, slot: int, sizes: Mapping[str, int], load: Load) -> SliceSignals:
-    """Return the signals of a slice with an even share of the load. The caller fills in the busy fraction."""
+    """Return simulated metrics for a process with an even share of the load. The caller adds the utilisation."""
     if layer != MATCHER:
         return SliceSignals(layer=layer, slot=slot, publications_per_s=load.publications_per_s / sizes[layer])
     grid = grid_of(sizes)
@@ -124,7 +124,7 @@ def slice_of(layer: str, slot: int, sizes: Mapping[str, int], load: Load) -> Sli
 
 
 def silenced(one: SliceSignals) -> SliceSignals:
-    """Return the signals of this slice as if it had not reported."""
+    """Return this process's metrics with all values missing, as if it had not reported."""
     return SliceSignals(layer=one.layer, slot=one.slot, partition=one.partition)
 
 

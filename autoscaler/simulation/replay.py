@@ -1,4 +1,4 @@
-"""Simulates what a policy would have done on recorded signals.
+"""Simulates what a scaling policy would have done, given a recording of a cluster's metrics.
 
 A capacity model is first fitted to the whole recording. Then the real decider and controller process each interval:
 
@@ -50,7 +50,7 @@ OPERATION_S: Final = 5.0
 """The assumed duration of a resize if the recording contains none."""
 
 SPARE: Final = 0.75
-"""Up to this utilisation of its busiest slice, a cluster's latency is assumed to include no queueing."""
+"""Up to this utilisation of its busiest process, a cluster's latency is assumed to include no queueing."""
 
 SATURATED: Final = 0.95
 OFF: Final = (0.5, 2.0)
@@ -60,7 +60,7 @@ WAIT_S: Final = 1.0
 """The queueing time at which a live cluster would apply backpressure to publishers."""
 
 POINTS: Final = 4000
-"""Maximum number of points in a trace. Longer recordings are downsampled."""
+"""Maximum number of points plotted for one replay. Longer recordings are downsampled."""
 
 Intervals = Iterable[tuple[float, Signals]]
 
@@ -78,7 +78,7 @@ class Point:
 
 @dataclass
 class Trace:
-    """The samples of one run in time order, for plotting."""
+    """The samples of one policy's replay in time order, for plotting."""
 
     name: str
     points: list[Point] = field(default_factory=list)
@@ -100,14 +100,14 @@ class Fit:
     """Seconds of the recording that have latency histograms."""
 
     error: float
-    """The worst layer's relative standard deviation at the recorded sizes."""
+    """The capacity model's relative error at the recorded sizes, for the layer where it is largest."""
 
     words: str
 
 
 @dataclass
 class ReplayResult:
-    """The result of one policy, or of the recorded cluster itself."""
+    """The score and plot data of one replayed policy, or of the recorded cluster as a baseline."""
 
     name: str
     card: Scorecard
@@ -234,7 +234,7 @@ class _Cluster:
         self._subscriptions = 0
 
     def step(self, at_s: float, signals: Signals) -> tuple[Signals, bool]:
-        """Return an interval's signals at the simulated sizes, and whether they are predicted instead of measured."""
+        """Return an interval's metrics at the simulated sizes, and whether they are predicted instead of measured."""
         running = self.resizing.running
         self.ended = self.resizing.advance(at_s)
         if signals.subscriptions is not None:
@@ -297,7 +297,7 @@ class _Cluster:
         )
 
     def _headroom(self, signals: Signals) -> int:
-        """Return how many more slices can be placed: the recorded number, adjusted for the simulated sizes."""
+        """Return how many more processes would fit on the nodes: the recorded number, adjusted for simulated sizes."""
         more = sum(signals.sizes.values()) - sum(self.resizing.slices.values())
         return max(0, (signals.placeable or 0) + more)
 
@@ -357,7 +357,7 @@ class _Cluster:
 
 
 def _nodes(signals: Signals, slices: Iterable[SliceSignals]) -> tuple[NodeSignals, ...]:
-    """Return the nodes' load with the simulated slices in place of the recorded ones.
+    """Return the nodes' CPU load with the simulated broker processes in place of the recorded ones.
 
     The difference is distributed in proportion to the nodes' cores. Load from other programs is unchanged.
     """

@@ -21,7 +21,7 @@ MINUTE_S: Final = 60.0
 
 @dataclass
 class Scorecard:
-    """The running totals of one run. Add intervals in time order, and call `finish` to count the last minute."""
+    """A scaling policy's cost and latency totals. Add intervals in time order, then `finish` counts the last minute."""
 
     policy: ScalingPolicy
     transitions: int = 0
@@ -100,5 +100,5 @@ class Scorecard:
 
     @property
     def missed(self) -> float:
-        """The highest number of missed minutes of any objective."""
+        """The number of minutes in which a latency objective was missed, for the objective missed most."""
         return max(self.missed_minutes.values(), default=0.0)

@@ -16,23 +16,23 @@ from autoscaler.policy import Burn, Objective
 
 SHORT: Final = 12
 FEW: Final = 20
-"""Minimum number of samples for an alert. With fewer, a single slow sample would weigh too much."""
+"""Minimum number of latency samples for a burn rate alert. With fewer, one slow sample would weigh too much."""
 
 
 class Level(NamedTuple):
     burning: str | None
-    """The window that is alerting (`fast` or `slow`), or None."""
+    """Which error budget burn rate alert is firing (`fast` or `slow`), or None."""
     fast: float | None
-    """Burn rate of the fast window, or None if it has no samples."""
+    """The error budget burn rate in the fast alert's time window, or None if it has no latency samples."""
     slow: float | None
     left: float | None
-    """Remaining fraction of the slow window's error budget; negative if overspent."""
+    """The fraction of the error budget left in the slow alert's time window; negative if overspent."""
     value_ms: float | None
     """The objective's latency quantile over its `window_s`."""
     missed: bool
-    """Whether `value_ms` exceeds the target."""
+    """Whether the measured latency quantile exceeds the objective's target."""
     missing: bool
-    """Whether the latest interval had no histogram."""
+    """Whether the latest metrics interval had no latency histogram."""
 
 
 class Window:
@@ -83,7 +83,7 @@ class Watch:
             short.add(now_s, counts)
 
     def unsettled(self) -> None:
-        """Clear the short windows during a resize, so that old latencies do not trigger another one."""
+        """Clear the alerts' short latency windows during a resize, so that old latencies do not cause another one."""
         for _, _, short in self._windows.values():
             short.clear()
 

@@ -24,31 +24,31 @@ from autoscaler.stages.triggers import Scene
 from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16
-"""Maximum duration of a growth block, as a multiple of `block_s`."""
+"""The longest time that ineffective scale-outs can block a layer's growth, as a multiple of the policy's `block_s`."""
 CHANGED = 2.0
 
 
 class Trial(NamedTuple):
-    """A scale-out from `size` to `grown` slices whose gain has not been measured yet."""
+    """A scale-out from `size` to `grown` processes whose benefit has not been measured yet."""
 
     begun_s: float
     layer: str
     size: int
     grown: int
     before: float
-    """The busiest slice's measured seconds per publication before the scale-out."""
+    """The measured seconds per publication of the layer's busiest process before the scale-out."""
     promised: float
-    """The busiest slice's predicted seconds per publication afterwards."""
+    """The predicted seconds per publication of the layer's busiest process after the scale-out."""
     done: float | None
     """Publications processed per second before the scale-out, if the layer was overloaded."""
     times: float
-    """The predicted factor of throughput increase."""
+    """The factor by which the scale-out is predicted to increase throughput."""
     rate: float
     """Incoming publications per second before the scale-out."""
 
 
 class Block(msgspec.Struct, frozen=True, kw_only=True):
-    """A block on a layer's growth after `times` consecutive ineffective scale-outs, with the size and load then."""
+    """A temporary ban on a layer's growth after `times` ineffective scale-outs, with the size and load at its start."""
 
     since_s: float
     times: int
@@ -58,7 +58,7 @@ class Block(msgspec.Struct, frozen=True, kw_only=True):
     overloaded: bool = False
 
     def lasts_s(self, first_s: float) -> float:
-        """Return the block's duration: `first_s`, doubled for each further ineffective scale-out."""
+        """Return how long growth is blocked: `first_s`, doubled for each further ineffective scale-out."""
         return float(first_s * min(2 ** (self.times - 1), BLOCKS_MAX))
 
 
@@ -69,7 +69,7 @@ class Effectiveness:
         self._guards = guards
         self._trials: dict[str, Trial] = {}
         self.blocks: dict[str, Block] = {}
-        """Growth blocks by layer, including expired ones. `Controller.memory` persists them."""
+        """Per layer, the ban on growth after an ineffective scale-out, even if expired. Survives restarts."""
 
     def begin(self, now_s: float, layer: str, targets: Mapping[str, int], scene: Scene) -> None:
         """Record the measurements before a scale-out, to compute its gain later.
@@ -129,7 +129,7 @@ class Effectiveness:
         return notes
 
     def _reset(self, now_s: float, scene: Scene) -> list[str]:
-        """Reset the backoff of layers whose load or size has changed. Return a note for each shortened block."""
+        """Reset the scale-out backoff of layers whose load or size changed. Return notes on those that end sooner."""
         notes = []
         for layer, block in list(self.blocks.items()):
             why = self._obsolete_because(layer, block, scene)
@@ -146,7 +146,7 @@ class Effectiveness:
         return notes
 
     def _obsolete_because(self, layer: str, block: Block, scene: Scene) -> str:
-        """Describe the change of load or size that makes a growth block obsolete, or return an empty string."""
+        """Describe the change of load or size since an ineffective scale-out that resets its backoff, or return ""."""
         size, rate, subscriptions = scene.sizes[layer], scene.rate, scene.history.last.subscriptions
         if size < block.size:
             return f"it has shrunk from {block.size} to {size}"
@@ -164,7 +164,7 @@ class Effectiveness:
         return block.since_s + block.lasts_s(self._guards.block_s) - now_s if self._guards.min_gain else 0.0
 
     def against(self, now_s: float, settled_s: float | None, layer: str) -> GrowthLimit | None:
-        """Return the reason why the layer must not grow for load now, or None if it may."""
+        """Return why load may not scale this layer out now (its last scale-out is unproven or useless), or None."""
         block = self.blocks.get(layer)
         if block is not None and block.since_s > now_s:
             # The block was saved by a process whose clock was ahead.

@@ -22,7 +22,7 @@ from autoscaler.policy import ForecastPolicy, Scheduled
 from cluster.errors import ConfigError
 
 BINS: Final = 288
-"""Number of bins per season: 5 minutes each for a season of one day."""
+"""Number of time bins per load cycle (Holt-Winters season): 5 minutes each for a season of one day."""
 
 LEVEL: Final = 0.3
 TREND: Final = 0.01
@@ -57,7 +57,7 @@ class Linear:
             self._points.popleft()
 
     def ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the trend line's peak rate within the horizon, or None if there are too few samples."""
+        """Return the trend line's peak rate in the next `horizon_s` seconds, or None if there are too few samples."""
         points = [(at, rate) for at, rate in self._points if at >= now_s - self.period_s]
         count = len(points)
         if count < LEAST_POINTS:
@@ -108,7 +108,7 @@ class HoltWinters:
 
     @property
     def ready(self) -> bool:
-        """Whether a full season has been observed."""
+        """Whether a full load cycle (season) has been observed, so that forecasts are possible."""
         return bool(self._season)
 
     def add(self, at_s: float, rate: float) -> None:
@@ -154,7 +154,7 @@ class HoltWinters:
         self._level, self._trend, self._first = level, 0.0, []
 
     def ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the peak rate expected within the horizon (at most one season), or None during the first season."""
+        """Return the peak rate expected in the next `horizon_s` seconds, or None until a full season was observed."""
         if not self._season or self._bin is None:
             return None
         last = self._bin - 1
@@ -203,13 +203,13 @@ class PolicyForecast:
                 part.add(now_s, rate)
 
     def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the peak publication rate expected within the horizon, or None if there is no forecast."""
+        """Return the peak publication rate expected in the next `horizon_s` seconds, or None without a forecast."""
         found = [part.ahead(now_s, horizon_s) for part in (self._linear, self._season) if part is not None]
         known = [rate for rate in found if rate is not None]
         return max(known) if known else None
 
     def floors(self, now_s: float, horizon_s: float) -> dict[str, int]:
-        """Return, per layer, the largest `min_replicas` of the schedule entries that are active within the horizon."""
+        """Return each layer's largest `min_replicas` among schedule entries active in the next `horizon_s` seconds."""
         floors: dict[str, int] = {}
         for cron, entry in self._schedule:
             if cron.last(now_s + horizon_s, now_s - entry.for_s, self._zone) is not None:

@@ -18,7 +18,7 @@ MICRO = 1e-9
 class Gated(NamedTuple):
     size: int
     word: str | None
-    """The reason code of the gate that limited the size, or None."""
+    """The reason code of the cost check that limited the scale-out (such as `budget`), or None."""
     reason: str
 
 
@@ -28,7 +28,7 @@ def cost_per_hour(cost: Cost, sizes: Mapping[str, int]) -> float:
 
 
 def gate(cost: Cost, layer: str, wanted: int, scene: Scene, free: int = 0) -> Gated:
-    """Step through the layer's allowed sizes up to `wanted`, and return the last size that passes all cost gates.
+    """Step through the layer's allowed sizes up to `wanted`, and return the last one within the policy's cost limits.
 
     Up to the size `free`, growth is not driven by load, so only budget and price apply.
     """

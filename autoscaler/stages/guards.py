@@ -1,4 +1,4 @@
-"""Guards that limit a resize by the backlog, the free cores and the disruption budget of one transition."""
+"""Safety checks that limit a resize by the backlog, the free cores and how many processes may start or stop at once."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def caught_up(guards: Guards, layer: str, wanted: int, scene: Scene) -> tuple[in
 
 
 class GrowthLimit(NamedTuple):
-    """Limits load-driven growth to `headroom` more slices. The other fields are copied into the `Stage` record."""
+    """Limits a load-driven scale-out to `headroom` more processes. The other fields explain the limit."""
 
     stage: str
     word: str
@@ -49,7 +49,7 @@ class GrowthLimit(NamedTuple):
 
 
 def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit | None:
-    """Return how many more slices fit on the free cores, or None if `require_placeable` is off or cores are unknown.
+    """Return how many more processes fit on the free cores, or None if unknown or `require_placeable` is off.
 
     Load from all programs on a node counts, and a node without slices counts as idle. If node load is unavailable (only
     Linux reports it), the slices' own busy time is compared with the total core count.
@@ -74,7 +74,7 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit
 
 
 def _headroom(cores: float, busy: float, each: float = 1.0) -> int:
-    """Return how many more slices fit on a node, if a fully busy slice uses `each` cores."""
+    """Return how many more broker processes fit on a node, if a fully busy one uses `each` cores."""
     return max(0, math.ceil((CORES_FULL * cores - busy) / each - HAIR))
 
 
@@ -90,7 +90,7 @@ def _words(nodes: Sequence[NodeSignals]) -> str:
 
 
 class Floor(NamedTuple):
-    """Requires at least one slice of `layer` for every `one_per` slices of the layer `of`."""
+    """Requires at least one process in `layer` for every `one_per` processes in the layer `of`."""
 
     layer: str
     of: str
@@ -109,7 +109,7 @@ def affordable(
     floors: Sequence[Floor] = (),
     grids: Sequence[Grid] = (),
 ) -> tuple[dict[str, int], dict[str, tuple[str, str]]]:
-    """Reduce the target sizes to what one transition may do.
+    """Limit the target layer sizes to what one resize may do, given the free resources and the disruption budget.
 
     Layers earlier in `targets` have priority. A slice is added only together with the slices that ratio triggers then
     require of other layers.
@@ -160,7 +160,7 @@ def affordable(
 def _with(
     layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
 ) -> dict[str, int]:
-    """Return the extra slices that ratio triggers require of other layers when `layer` grows `by`, up to `targets`."""
+    """Return the processes that other layers must add to stay in ratio when `layer` grows `by`, up to `targets`."""
     then = {**reached, layer: reached[layer] + by}
     found = {}
     for floor in floors:

@@ -1,4 +1,4 @@
-"""Computes one layer's target size by passing its trigger proposals through the stages listed in `decider.py`."""
+"""Computes one layer's target size: the scaling triggers propose sizes, and the stages in `decider.py` adjust them."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ FLOORS = (ConnectionCount, MemoryUse, Ratio)
 DEPENDENT = (Ratio, Utilization)
 """Triggers whose proposal depends on the sizes of other layers."""
 STEPS = ("slo ", "split_merge")
-"""Triggers that propose one slice more or fewer; the tolerance does not apply to them."""
+"""Scaling triggers that propose one process more or fewer. Their proposals are never ignored as too small."""
 MISSING = "no trigger has its signals; never fewer while signals are missing"
 
 
 class LayerMachine:
-    """Decides the size of one layer. Holds its stabilisation windows, delays, rate limits and missed-signal count."""
+    """Decides one layer's process count, and keeps the history that its stabilisation, delays and rate limits need."""
 
     def __init__(self, layer: str, policy: LayerPolicy, whole: ScalingPolicy, peaks: Peaks, rise: Rise) -> None:
         self._layer = layer
@@ -56,7 +56,7 @@ class LayerMachine:
     def decide(
         self, now_s: float, scene: Scene, ahead: float | None, scheduled: int | None, against: GrowthLimit | None
     ) -> LayerDecision:
-        """Return the layer's decision.
+        """Return the layer's target size, with the reasoning behind it.
 
         Args:
             ahead: The forecast publication rate.
@@ -217,7 +217,7 @@ class LayerMachine:
             trace.step("tolerance", trace.wanted, reason)
 
     def _together(self, trace: _Trace, scene: Scene, against: GrowthLimit | None) -> None:
-        """Grow if another layer's growth requires it, and do not shrink while another layer needs these slices.
+        """Grow this layer if another layer's growth requires it, and do not shrink it while another still needs it.
 
         Such growth skips this layer's windows and delays, because the other layer has already waited for its own.
         """
@@ -271,7 +271,7 @@ class _Trace:
         self.size = ladder.size
         self.wanted = float(ladder.size)
         self.exact = False
-        """Whether the trigger asked for exactly one slice more or fewer, so that the tolerance does not apply."""
+        """Whether the trigger asked for exactly one process more or fewer, which is never ignored as too small."""
         self.stages: list[Stage] = []
 
     @property
@@ -280,7 +280,7 @@ class _Trace:
         return self.ladder.up(self.wanted)
 
     def step(self, name: str, after: float, reason: str, blocked: str | None = None) -> None:
-        """Record the size after a stage."""
+        """Record the proposed layer size after one stage of the policy evaluation."""
         before = self.wanted
         if blocked is None and self.stages and _held_back(before, after, self.ladder):
             blocked = name

@@ -1,4 +1,4 @@
-"""Chooses the matcher grid: partitions for memory and subscription changes, copies for throughput.
+"""Chooses how to arrange the matchers: more partitions for memory and subscription changes, more copies for throughput.
 
 `layer.py` decides the number of matcher processes. This module provides the allowed numbers (`ladder`). It also changes
 the grid without adding processes (`Reshaping`) in two cases:
@@ -21,20 +21,20 @@ from autoscaler.stages.triggers import BUSY, Scene, band, partitions_wanted
 from cluster.messages import MATCHER
 
 GAIN: Final = 1.25
-"""Minimum predicted capacity ratio for a grid change. A smaller gain is not worth moving subscriptions."""
+"""Minimum predicted capacity ratio for trading matcher copies against partitions, which moves subscriptions."""
 
 REACH: Final = 32
-"""Grids are searched up to this many processes or four times the layer's size. Searching all 2,047 is too slow."""
+"""The search for matcher layouts stops at this many processes, or at four times the layer's size if that is more."""
 
 
 def initial_grid(policy: MatcherPolicy, configured: Grid) -> Grid:
-    """Return the allowed grid closest in size to `initial_replicas` (default: the configured size), then in copies."""
+    """Return a new cluster's matcher partitions and copies: the allowed pair nearest to the requested initial size."""
     size = configured.size if policy.initial_replicas is None else policy.initial_replicas
     return min(policy.bounds.grids(), key=lambda grid: (abs(grid.size - size), abs(grid.copies - configured.copies)))
 
 
 def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
-    """Return the policy's grid bounds, with the minimum partition count raised to what its triggers require."""
+    """Return the policy's limits on matcher partitions and copies, with at least the partitions its triggers need."""
     present = grid_of(scene.sizes).partitions
     proposals = (partitions_wanted(trigger, scene) for trigger in policy.triggers)
     wanted = [present if one.wanted is None else one.wanted for one in proposals if one is not None]
@@ -42,12 +42,12 @@ def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
 
 
 def fewest_partitions(disruption: Disruption, partitions: int) -> int:
-    """Return the lowest partition count that `max_group_share` allows after one transition."""
+    """Return the fewest matcher partitions left after one resize, which may move only `max_group_share` of the data."""
     return partitions - max(1, int(partitions * disruption.max_group_share))
 
 
 def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
-    """Return the allowed sizes of the matcher layer for the next transition.
+    """Return the matcher process counts that the next resize may choose from.
 
     A layer outside its bounds may need several transitions to reach them, so the intermediate sizes are included.
     """
@@ -65,7 +65,7 @@ def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
 
 
 def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | None) -> tuple[str, str] | None:
-    """Return a reason code and explanation if one transition cannot reach `grid`, and None otherwise.
+    """Return a reason code and text if one resize cannot reach the partitions and copies in `grid`, or else None.
 
     Reshaping needs spare capacity beyond the net growth, because new matchers start before the old ones stop.
     """
@@ -78,7 +78,7 @@ def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | 
 
 
 def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: int | None, scene: Scene) -> Grid:
-    """Return a reachable replacement for the grid `wanted`, which one transition cannot reach.
+    """Return an alternative matcher grid (partitions x copies) when one resize cannot reach the grid `wanted`.
 
     Prefers the smallest grid with at least the same capacity. If there is none, a shrinking layer keeps its current
     grid, and any other takes the reachable grid with the most capacity.
@@ -102,7 +102,7 @@ def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: i
 
 
 def steps_to(grid: Grid, scene: Scene) -> Ladder:
-    """Return the intermediate grids at which a transition to `grid` may stop without needing more capacity."""
+    """Return the grids (partitions x copies) on the way to `grid`, at which a resize may stop if resources run out."""
     present = grid_of(scene.sizes)
     if grid.partitions == present.partitions or grid.copies != present.copies:
         steps = [Grid(grid.partitions, copies) for copies in _span(present.copies, grid.copies)]
@@ -129,7 +129,7 @@ class Reshaping:
     def decide(
         self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision, wanted: int
     ) -> tuple[Grid, Stage | None]:
-        """Return the target grid, and a stage record if the layer is reshaped or is waiting to be.
+        """Return the matchers' target partitions and copies, and an explanation if they change without a scale-out.
 
         `wanted` is the layer's proposed size before stabilisation, delay and rate limits.
         """

@@ -19,7 +19,7 @@ from autoscaler.inputs.history import FRESH, SURGE
 from autoscaler.policy import LayerPolicy, Scaling
 
 HOLD: Final = 1.5
-"""The scale-down window as a multiple of the interval between peaks. The margin covers a late peak."""
+"""With recurring load peaks, scale-in waits this multiple of the time between peaks. The margin covers a late peak."""
 
 
 class Peaks:
@@ -37,17 +37,17 @@ class Peaks:
 
     @property
     def window_s(self) -> float:
-        """The scale-down window needed to bridge two peaks, or 0 if peaks do not recur."""
+        """How long to delay a scale-in so that capacity lasts until the next load peak, or 0 if peaks do not recur."""
         return min(HOLD * self.interval_s, self.hold_s)
 
     def taken_back(self, now_s: float, interval_s: float) -> None:
-        """Record that a layer grew back to a released size, which it last needed `interval_s` ago."""
+        """Record that a layer grew back to a size it had given up, and had last needed `interval_s` ago."""
         if interval_s <= self.hold_s:
             self.interval_s = max(self.interval_s, interval_s)
             self._mattered_s = now_s
 
     def matters(self, now_s: float, layer_held: bool) -> None:
-        """Record whether the extended window kept a layer from shrinking. An unused extension expires."""
+        """Record whether waiting for the next load peak kept a layer from shrinking. If it never does, waiting ends."""
         if layer_held:
             self._mattered_s = max(self._mattered_s, now_s)
         elif now_s - self._mattered_s > self.hold_s:
@@ -55,7 +55,7 @@ class Peaks:
 
 
 class Rise:
-    """Detects a surge in load, which restarts the scale-down window. All layers share one instance.
+    """Detects a surge in load, which restarts the waiting time before a scale-in. All layers share one instance.
 
     A surge is a rate above SURGE times the window's maximum, so bursts that recur within the window do not count.
 
@@ -71,7 +71,7 @@ class Rise:
         self._newest: deque[float] = deque(maxlen=FRESH)
         self._young: deque[tuple[float, float]] = deque()
         self._most: deque[tuple[float, float]] = deque()
-        """A monotonic queue of the older rates. The first entry is the window's maximum."""
+        """A monotonic queue of the publication rates older than the look-back period. The first is the maximum."""
 
     def add(self, now_s: float, rate: float | None) -> None:
         """Record one interval's publication rate, or None if it is missing."""
@@ -103,9 +103,9 @@ class Stabilization:
         self._highs: deque[tuple[float, int]] = deque()
         """Monotonic queues of the proposed sizes, for finding the minimum and maximum of any window."""
         self._needed_s: dict[int, float] = {}
-        """For each size released by a scale-in, the time at which it was last proposed."""
+        """For each layer size given up in a scale-in, the time at which it was last proposed."""
         self._begun: tuple[float, int] | None = None
-        """The time and layer size at the first call. That size counts as a proposal."""
+        """The time and layer size at the first evaluation. That size counts as proposed then, to delay any change."""
 
     @property
     def down_s(self) -> float:

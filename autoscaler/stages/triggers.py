@@ -41,12 +41,12 @@ from cluster.messages import CONNECTION_POINT, MATCHER
 OF_LOAD = (Utilization, Slo, Queue)
 """Triggers that react to load."""
 BUSY = 0.5
-"""Below this busy fraction, a layer is blamed for latency only if it has a backlog."""
+"""Below this utilisation, a layer counts as the cause of high latency only if it has a backlog."""
 
 
 @dataclass
 class Scene:
-    """The inputs of one evaluation: metrics, the capacity model, and the decisions made so far for other layers."""
+    """The inputs for evaluating a scaling policy: metrics, the capacity model, and the layer sizes decided so far."""
 
     history: History
     levels: Mapping[str, Level]
@@ -56,9 +56,9 @@ class Scene:
     decided: dict[str, int] = field(default_factory=dict)
     """The new sizes of the layers that have already been decided."""
     wanted: dict[str, int] = field(default_factory=dict)
-    """Those layers' proposed sizes before stabilisation, delay and rate limits."""
+    """The sizes proposed for the layers decided so far, before stabilisation, delay and rate limits."""
     grids: Sequence[Grid] = ()
-    """The allowed matcher grids, smallest first."""
+    """The allowed combinations of matcher partitions and copies, smallest first."""
 
     def ladder(self, layer: str) -> Ladder:
         return Ladder(self.sizes[layer], self.grids if layer == MATCHER else ())
@@ -78,7 +78,7 @@ class Scene:
         return self.capacity.predict(layer, size, rate, subscriptions, self.planned | self.resized(layer, size))
 
     def work(self, partitions: int) -> Work:
-        """Estimate a matcher's busy fractions at the current load, with this many partitions and one copy of each."""
+        """Estimate a matcher's time shares for matching and subscription changes, with one copy per partition."""
         return self.capacity.work(partitions, self.rate or 0.0, self.history.last.subscriptions or 0)
 
     @property
@@ -95,16 +95,16 @@ class Scene:
 
     @property
     def next(self) -> Scene:
-        """These inputs with only this transition's changes planned, ignoring scale-ins that are still pending."""
+        """A copy of the evaluation's inputs that assumes only the resizes decided now, not scale-ins still waiting."""
         return replace(self, wanted=dict(self.decided))
 
     @property
     def alone(self) -> Scene:
-        """These inputs with no changes planned for any layer."""
+        """A copy of the evaluation's inputs that assumes that no layer is resized."""
         return replace(self, wanted={}, decided={})
 
     def then(self, layer: str, busy: float) -> float:
-        """Adjust a layer's current busy fraction `busy` for the planned sizes of the other layers."""
+        """Predict what a layer's current utilisation `busy` becomes once the other layers have their planned sizes."""
         planned, rate, subscriptions = self.planned, self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None or all(planned[one] == self.sizes[one] for one in planned):
             return busy
@@ -121,7 +121,7 @@ class Scene:
         return self.history.rate()
 
     def sizing(self, layer: str, rate: float, utilization: float, limit: int) -> Sizing | None:
-        """Return the size that the capacity model recommends, or None if it lacks data."""
+        """Return the layer size that the capacity model recommends for a publication rate, or None if it lacks data."""
         subscriptions = self.history.last.subscriptions
         if subscriptions is None:
             return None
@@ -228,7 +228,7 @@ def _missing(name: str, what: str) -> Proposal:
 
 
 def _shared(name: str, seen: Seen, target: float, size: int, what: str) -> Proposal:
-    """Propose total / target for a metric that is divided among the slices."""
+    """Propose a process count for a metric that the processes share: its total divided by the target per process."""
     if seen.value is None:
         return _missing(name, what)
     reason = f"{_number(seen.value)} {what}, {_number(target)} a replica"
@@ -244,7 +244,7 @@ def _memory(trigger: MemoryUse, layer: str, size: int, scene: Scene) -> Proposal
 
 
 def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: int, scene: Scene) -> Proposal:
-    """Propose the capacity model's size, or size * utilization / target if the model lacks data.
+    """Propose the layer size for the target utilisation: from the capacity model, or proportional if it lacks data.
 
     An overloaded layer gets the larger of the two. No growth is proposed if the model predicts no gain. During a surge
     the latest intervals replace the mean, so that one scale-out suffices.
@@ -291,12 +291,12 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
 
 
 class Use(NamedTuple):
-    """The utilisation of a layer's busiest slice (0 to 1), compared with the target range `low` to `high`."""
+    """The utilisation of a layer's busiest process (0 to 1), compared with the target range `low` to `high`."""
 
     share: float
-    """The average over the look-back period."""
+    """The busiest process's utilisation, averaged over the look-back period."""
     long_run: float
-    """The average over many look-back periods."""
+    """The busiest process's utilisation, averaged over many look-back periods."""
     low: float
     high: float
     inside: bool
@@ -305,7 +305,7 @@ class Use(NamedTuple):
 def busy_in(
     trigger: Utilization, layer: str, policy: LayerPolicy, scene: Scene, busy: float, times: float = 1.0
 ) -> Use:
-    """Project the current utilisation `busy` to the other layers' planned sizes and `times` the current rate.
+    """Predict a layer's utilisation, now `busy`, at `times` the current load and the other layers' planned sizes.
 
     Within the tolerance of the target range's edges, the long-term average decides, which filters out noise.
     """
@@ -331,7 +331,7 @@ def _others(scene: Scene) -> str:
 
 
 def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
-    """Propose one more slice while the burn rate alert fires and this layer is the bottleneck."""
+    """Propose one more process while a latency objective's burn rate alert fires and this layer is the bottleneck."""
     level = scene.levels[trigger.name]
     name = f"slo {trigger.name}"
     if level.fast is None and level.missing:
@@ -376,7 +376,7 @@ def bottleneck(scene: Scene) -> tuple[str | None, str]:
 
 
 def _split_merge(trigger: SplitMerge, size: int, scene: Scene) -> Proposal:
-    """Propose one partition more or fewer than `size`, or no change, based on the match times."""
+    """Propose one matcher partition more if matching is slow, one fewer if it is fast, and otherwise no change."""
     windows, heard = scene.history.match_windows(MATCHER, trigger.window_n, trigger.min_window_s, trigger.max_window_s)
     if not heard and not windows:
         return _missing("split_merge", "match_ms")
