@@ -1,4 +1,4 @@
-"""Seals the write-ahead files of exit points that no longer exist.
+"""Converts (seals) the write-ahead files of exit points that no longer exist to Parquet segments.
 
 Such files remain after a crash during scale-in, a restart with fewer exit points, or a shutdown. Two file locks show
 what is still in use:
@@ -24,7 +24,7 @@ from cluster.output.write_ahead import file_named
 
 RUNNING = f"{FOLDER}/running"
 JOIN_S = 60.0
-"""How long a starting exit point waits for an external process to finish sealing (about 20 ms per 1,000 rows)."""
+"""How long a starting exit point waits for another process to convert write-ahead files (20 ms per 1,000 rows)."""
 POLL_S = 0.05
 
 
@@ -54,13 +54,13 @@ def _await(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
 class Adopted(NamedTuple):
     rows: int
     failed: dict[int, str]
-    """The error message of each slot that could not be sealed."""
+    """By exit point number (slot), the error that prevented converting its write-ahead files to Parquet."""
     running: bool = False
-    """Whether nothing was sealed because a cluster is using the log."""
+    """Whether no write-ahead files were converted to Parquet because a running cluster is using the log."""
 
 
 def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Adopted:
-    """Seal the write-ahead files of all slots except the `active` ones. Called from within the cluster."""
+    """Convert the write-ahead files of all exit points except the `active` ones to Parquet. Runs in the cluster."""
     rows = 0
     failed: dict[int, str] = {}
     for name in local.names(FOLDER):
@@ -86,7 +86,7 @@ def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Ad
 
 
 def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
-    """Seal the write-ahead files of a stopped cluster, for an external reader. Does nothing while a cluster runs.
+    """Convert a stopped cluster's write-ahead files to Parquet, so readers see their rows. No-op while a cluster runs.
 
     Waits up to `wait_s` for the cluster's last processes to exit. I/O errors are returned in `failed`, not raised.
     """
@@ -104,7 +104,7 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
 
 
 def seal_ended_at(place: str) -> Adopted:
-    """Call `seal_ended` for a local path. Remote URIs are skipped, because write-ahead files are always local."""
+    """Convert a stopped cluster's write-ahead files at a local path to Parquet. Remote URIs have none to convert."""
     if "://" in place and not place.startswith("file://"):
         return Adopted(0, {})
     disk = open_disk(place)
@@ -113,14 +113,14 @@ def seal_ended_at(place: str) -> Adopted:
 
 
 class Compacted(NamedTuple):
-    """A description of one slot's compaction, and whether any part of it failed."""
+    """A description of the compaction of one exit point's log, and whether any part of it failed."""
 
     text: str
     failed: bool = False
 
 
 def compact(disk: Disk, local: LocalDisk, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
-    """Seal write-ahead files and merge small segments in every slot that has no running writer.
+    """Convert write-ahead files to Parquet and merge small segments, in every exit point log that has no writer.
 
     Replaced files stay readable for `grace_s`, and the call returns only after deleting them.
     """

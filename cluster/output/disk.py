@@ -1,4 +1,4 @@
-"""The file system interface of the matched output. Paths are relative to the log's folder, separated by `/`.
+"""The file system interface of the output log. Paths are relative to the log's folder, separated by `/`.
 
 The interface is small so that tests can substitute a fake (`tests/properties/disks.py`) that crashes at every
 operation.
@@ -273,7 +273,7 @@ class RemoteDisk:
 
     @contextlib.contextmanager
     def locked(self, path: str) -> Iterator[None]:
-        """Do nothing, because remote file systems have no locks. Writers use distinct terms in their file names."""
+        """Do nothing, because remote file systems have no locks. Each writer uses its own file names instead."""
         yield
 
 

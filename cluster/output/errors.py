@@ -25,7 +25,7 @@ class OutputError(KittiwakeError):
 
 
 class OffsetsGoneError(OutputError):
-    """The requested rows were deleted by retention. `first` is the slot's oldest remaining offset."""
+    """The requested rows were deleted by retention. `first` is the oldest offset left in that exit point's log."""
 
     code = "offsets_gone"
 
@@ -41,6 +41,6 @@ class OffsetsGoneError(OutputError):
 
 
 class FencedError(OutputError):
-    """A newer writer has taken over this slot's log, so this writer must stop."""
+    """A newer process has taken over this exit point's log, so this writer must stop."""
 
     code = "fenced"

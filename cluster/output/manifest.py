@@ -1,4 +1,4 @@
-r"""A slot's manifest: the append-only list of its committed segments.
+r"""The manifest of one exit point's log (slot): the append-only list of its committed Parquet segments.
 
     _kittiwake/slot-00003/manifest-TERM-ROLL        both ten digits
 
@@ -35,10 +35,10 @@ _SLOT = re.compile(r"slot-(\d{5,})")
 
 
 class Segment(msgspec.Struct, frozen=True, kw_only=True):
-    """The manifest entry of a Parquet file with one slot's rows of one day. Offsets ascend, but may have gaps."""
+    """The manifest entry of a Parquet file with one exit point's rows of one day. Offsets ascend, but may have gaps."""
 
     path: str
-    """Relative to the log's folder."""
+    """The Parquet file's path, relative to the log's folder."""
     slot: int
     first: int
     last: int
@@ -68,7 +68,7 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """Identifies a slot's writer by the unique name of the cluster run and the exit point's incarnation.
+    """Identifies the process that writes an exit point's log, by the cluster run's name and the process's incarnation.
 
     Within a run, an older incarnation can never take over from a newer one.
     """
@@ -78,7 +78,7 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", tag_field="kind"):
-    """The first line of a manifest, with the slot's full state."""
+    """The first line of a manifest, with the full state of one exit point's log."""
 
     slot: int
     term: int
@@ -86,7 +86,7 @@ class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", ta
     first: int
     """The oldest offset that retention has not deleted."""
     next: int
-    """The offset of the next row to seal."""
+    """The offset of the next row to move from the write-ahead files into a Parquet segment."""
     segments: list[Segment]
     lost: list[Lost] = []
     expired: int = 0
@@ -98,7 +98,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
     """A manifest line that atomically adds and removes segments, and updates the offsets `first` and `next`."""
 
     why: str
-    """`seal`, `compact`, `expire`, or `count` (adds memory statistics to an existing segment)."""
+    """`seal` (new rows), `compact`, `expire`, or `count` (records the decoded size of an existing segment)."""
     first: int
     next: int
     added: list[Segment] = []
@@ -107,7 +107,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
 
 
 class _Versioned(msgspec.Struct):
-    """The one field of a manifest's first line that every format can read."""
+    """Only the format version from a manifest's first line, which can be read even if the format is too new."""
 
     format: int = 1
 
@@ -119,7 +119,7 @@ _decoder = msgspec.json.Decoder(Line)
 
 
 def slot_folder(slot: int) -> str:
-    """Return the folder of a slot's manifests, write-ahead files and locks."""
+    """Return the folder of the manifests, write-ahead files and locks of the exit point numbered `slot`."""
     return f"{FOLDER}/slot-{slot:05d}"
 
 
@@ -151,7 +151,7 @@ def encode_line(line: Line, chain: int) -> tuple[bytes, int]:
 
 @dataclass(slots=True)
 class Manifest:
-    """The state of a slot's log, built by applying its manifest lines. See `Checkpoint` for the shared fields."""
+    """The state of one exit point's log, built by applying its manifest lines. `Checkpoint` describes most fields."""
 
     slot: int = 0
     term: int = 0
@@ -244,7 +244,7 @@ def read_manifest(data: bytes, file: str) -> tuple[Manifest, int]:
 
 
 def read_newest(disk: Disk, slot: int) -> Manifest:
-    """Read a slot's current manifest, or return an empty one if there is none. Raises OutputError if corrupt."""
+    """Read an exit point's current manifest, or return an empty one if it has none. Raises OutputError if corrupt."""
     folder = slot_folder(slot)
     for _ in range(5):
         name = newest(disk.names(folder))

@@ -1,4 +1,4 @@
-"""Reads the committed rows of the matched output, also while it is being written.
+"""Reads the committed rows of the matched output (the log of matched publications), also while it is being written.
 
     log = open_log("~/.local/state/kittiwake/local/output")
     log.refresh()
@@ -42,7 +42,7 @@ _ATTEMPTS = 5
 
 
 class SlotRange(NamedTuple):
-    """A slot's readable offsets, from `first` up to but excluding `next`."""
+    """The readable offsets of one exit point's log, from `first` up to but excluding `next`."""
 
     first: int
     next: int
@@ -57,14 +57,14 @@ class Log:
         self._torn: dict[int, int] = {}
 
     def refresh(self) -> None:
-        """Reload the manifests of all slots. Raises OutputError if one is corrupt."""
+        """Reload the manifests (segment lists) of all exit points. Raises OutputError if one is corrupt."""
         for name in self.disk.names(FOLDER):
             slot = slot_named(name)
             if slot is not None:
                 self.refresh_slot(slot)
 
     def refresh_slot(self, slot: int) -> None:
-        """Reload one slot's manifest. Raises OutputError if it is corrupt."""
+        """Reload one exit point's manifest (segment list). Raises OutputError if it is corrupt."""
         folder = slot_folder(slot)
         for _ in range(_ATTEMPTS):
             name = newest(self.disk.names(folder))
@@ -94,11 +94,11 @@ class Log:
         return {slot: SlotRange(one.first, one.next) for slot, one in sorted(self._manifests.items())}
 
     def lost(self, slot: int) -> list[Lost]:
-        """Return a slot's offset ranges that were lost to corruption. Reads skip them."""
+        """Return the offset ranges of an exit point's log that were lost to corruption. Reads skip them."""
         return list(self._manifests[slot].lost)
 
     def manifest(self, slot: int) -> Manifest:
-        """Return a slot's manifest. Callers must not modify it."""
+        """Return the manifest (segment list and offsets) of an exit point's log. Callers must not modify it."""
         return self._manifests[slot]
 
     def torn(self, slot: int) -> int:
@@ -106,7 +106,7 @@ class Log:
         return self._torn.get(slot, 0)
 
     def segments(self, slot: int | None = None, first: int | None = None, stop: int | None = None) -> list[Segment]:
-        """Return the segments that overlap the offsets [first, stop), sorted by slot and offset."""
+        """Return the segments that overlap the offsets [first, stop), sorted by exit point (slot) and offset."""
         return sorted(
             (
                 one
@@ -139,7 +139,7 @@ class Log:
         filter: pc.Expression | None = None,
         rows_max: int = 16_384,
     ) -> Iterator[pa.RecordBatch]:
-        """Like `read`, but yield batches to bound memory use. `filter` may use only scalar columns."""
+        """Yield a segment's rows in batches, to bound memory use. `filter` may use only scalar columns."""
         for found in self._resolve(segment, filter, partial(self._batches, columns=columns, rows_max=rows_max)):
             yield from found
 
@@ -178,7 +178,7 @@ class Log:
         raise OutputError("keeps being compacted while it is read", file=segment.path)
 
     def rows(self, slot: int, first: int, stop: int, columns: list[str] | None = None) -> Iterator[pa.Table]:
-        """Yield a slot's rows with offsets in [first, stop), as tables of up to about 32 MiB.
+        """Yield the rows of an exit point's log with offsets in [first, stop), as tables of up to about 32 MiB.
 
         Offsets ascend within a segment, but segments of different days may overlap. Raises as `read`.
         """

@@ -48,7 +48,7 @@ class _Maps:
 
 
 class RowColumns:
-    """Accumulates one slot's rows in columns, to build an Arrow table."""
+    """Accumulates one exit point's output rows in columns, to build an Arrow table."""
 
     def __init__(self, slot: int) -> None:
         self._slot = slot
@@ -180,7 +180,7 @@ def int64s(column: pa.ChunkedArray) -> Any:
 
 
 def table_of(slot: int, rows: Iterable[Row]) -> pa.Table:
-    """Build a table of SCHEMA from one slot's rows, given in offset order."""
+    """Build an Arrow table from one exit point's output rows, given in offset order."""
     columns = RowColumns(slot)
     for row in rows:
         columns.add(row)

@@ -20,7 +20,7 @@ from cluster.wire.content import CONTENT, take_content
 YIELD_US = 1000
 ROW_US = 10
 SUBSCRIPTIONS_PER_US = 20
-"""The work between two releases of the GIL, and the estimated costs per row and per subscription id."""
+"""Microseconds of work between two releases of the GIL, and the estimated work per row and per subscription id."""
 PIECE_ROWS = 500
 PIECE_SUBSCRIPTIONS = 1 << 17
 PIECE_BYTES = 4 << 20
@@ -49,7 +49,7 @@ def client_name(client: int, names: Mapping[int, str]) -> str:
 def table_of_rows(
     slot: int, records: Iterable[Rows], names: Mapping[int, str], yield_gil: Callable[[], None] = lambda: None
 ) -> pa.Table:
-    """Return the rows of a slot's records, in order, as a table of SCHEMA."""
+    """Convert an exit point's write-ahead records, in order, to an Arrow table with the output schema."""
     pieces: list[pa.Table] = []
     columns = RowColumns(slot)
     left_us = YIELD_US

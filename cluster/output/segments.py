@@ -1,4 +1,4 @@
-"""Writes segments: Parquet files with one slot's rows of one day. `decoding.py` reads them.
+"""Writes segments: Parquet files with one exit point's rows of one day. `decoding.py` reads them.
 
     date=2017-06-01/00003-0000000000000042-7.12.parquet       slot, first offset, writer's term, counter
 
@@ -135,7 +135,7 @@ def _widened(bounds: tuple[int, int] | None, values: np.ndarray) -> tuple[int, i
 
 
 def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -> Segment:
-    """Durably write one slot's rows of one day as a segment, and return its manifest entry.
+    """Durably write one exit point's rows of one day as a Parquet segment, and return its manifest entry.
 
     Args:
         tables: One or more non-empty tables.

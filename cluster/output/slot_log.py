@@ -1,4 +1,4 @@
-"""Commits segments to a slot's manifest, and fences superseded writers.
+"""Commits Parquet segments to the manifest of one exit point's log (slot), and fences superseded writers.
 
 A commit durably writes the segments, then appends and syncs one manifest line. A crash in between leaves only unlisted
 files, whose names are never reused.
@@ -34,10 +34,10 @@ from cluster.output.segments import by_day, write_segment
 
 
 class SlotLog:
-    """The exclusive writer of one slot's manifest and segments."""
+    """The exclusive writer of one exit point's Parquet segments and of the manifest that lists them."""
 
     def __init__(self, disk: Disk, slot: int, claim: Claim, *, locks: Disk | None = None) -> None:
-        """Take over the slot's log. `locks` is the disk for the lock file, by default `disk`.
+        """Take over an exit point's log from its previous writer. `locks` holds the lock file, by default `disk`.
 
         Raises:
             FencedError: A newer incarnation of the same cluster run already owns the log.
@@ -68,7 +68,7 @@ class SlotLog:
 
     @property
     def term(self) -> int:
-        """This writer's term, which is one higher than the previous writer's."""
+        """This writer's generation number (term), which is one higher than the previous writer's."""
         return self.manifest.term
 
     def _begin(self, roll: int) -> None:

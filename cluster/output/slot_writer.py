@@ -1,4 +1,4 @@
-"""Writes one slot's log, from the write-ahead file to compacted segments.
+"""Writes the output log of one exit point (slot), from the write-ahead file to compacted Parquet segments.
 
     append   write records to the write-ahead file, where they survive a process crash
     sync     flush the file to disk, once for several appends
@@ -45,10 +45,10 @@ from cluster.output.write_ahead import (
 )
 
 REWRITE_BYTES = 1 << 20
-"""A names or marks file is rewritten when it exceeds this size plus four times its live data."""
+"""A file of client ids or publisher watermarks is compacted when it exceeds this size plus four times its live data."""
 
 CHUNK_BYTES = 64 << 20
-"""Maximum estimated size of the rows sealed at once. By default a write-ahead file is a quarter of this."""
+"""Maximum estimated size of the rows converted to Parquet at once: four write-ahead files of the default size."""
 
 
 def is_disk_full(error: OSError) -> bool:
@@ -58,7 +58,7 @@ def is_disk_full(error: OSError) -> bool:
 
 @dataclass(slots=True)
 class _Closed:
-    """A write-ahead file waiting to be sealed. `next` is the offset after its last known row."""
+    """A closed write-ahead file waiting for conversion to Parquet. `next` is the offset after its last known row."""
 
     path: str
     file: File | None
@@ -66,7 +66,7 @@ class _Closed:
 
 
 class SlotWriter:
-    """Writes one exit point slot's output. `next` is the offset of the next appended row.
+    """Writes one exit point's output log. `next` is the offset of the next appended row.
 
     Args:
         disk: Stores the segments and manifests.
@@ -74,7 +74,7 @@ class SlotWriter:
     """
 
     def __init__(self, disk: Disk, local: Disk, slot: int, claim: Claim, settings: TidySettings | None = None) -> None:
-        """Take over the slot and recover its write-ahead files. Raises FencedError, OutputError or OSError."""
+        """Take over the log and recover its write-ahead files. Raises FencedError, OutputError or OSError."""
         self.slot = slot
         self._local = local
         self._folder = slot_folder(slot)
@@ -143,8 +143,8 @@ class SlotWriter:
             return self._appended
 
     def name_clients(self, names: list[tuple[int, str]], ended: list[int]) -> None:
-        """Record the ids of new clients and the numbers of ended ones. If the disk is full, keep them only in
-        memory.
+        """Record which client id each new client number stands for, and which clients have ended. If the disk is full,
+        keep this only in memory.
         """
         with self._mutex:
             self._names.update(names)
@@ -192,7 +192,7 @@ class SlotWriter:
         return appended
 
     def rotate(self) -> bool:
-        """Start a new write-ahead file if the current one has rows. Return whether any file is waiting to be sealed.
+        """Start a new write-ahead file if the current one has rows. Return whether any awaits conversion to Parquet.
 
         Raises:
             OSError: The new file could not be created. If the disk is full, the current file stays in use.
@@ -227,7 +227,7 @@ class SlotWriter:
     # Sealing
 
     def seal_all(self, yield_gil: Callable[[], None] = lambda: None) -> int:
-        """Seal all closed write-ahead files, oldest first, and return their number.
+        """Convert (seal) all closed write-ahead files to Parquet segments, oldest first, and return their number.
 
         Args:
             yield_gil: Called about every millisecond, to let other threads run.
@@ -304,7 +304,7 @@ class SlotWriter:
     # Publisher watermarks and client ids
 
     def _save_marks(self, file: WalFile) -> None:
-        """Persist the publisher watermarks of a sealed write-ahead file before the file is deleted."""
+        """Persist each publisher's last sequence number in a write-ahead file before the file is deleted."""
         fresh: dict[Key, None] = {}
         for rows in file.rows:
             self._marks.take(rows.matched)
@@ -344,7 +344,7 @@ class SlotWriter:
             self._local.remove(path)
 
     def _begin(self, kind: str, first: bytes) -> tuple[File, str]:
-        """Atomically create a names or marks file that starts with the record `first`."""
+        """Atomically create a file of client ids or publisher watermarks that starts with the record `first`."""
         self._number += 1
         name = file_name(kind, self.log.term, self._number)
         write_whole(self._local, self._folder, name, first)
@@ -352,7 +352,7 @@ class SlotWriter:
         return self._local.append(path), path
 
     def close(self) -> None:
-        """Close the files. Unsealed rows stay on disk for the next writer."""
+        """Close the files. Rows not yet converted to Parquet stay in write-ahead files for the next writer."""
         with self._mutex:
             if not self.open_bytes and not self._closed:
                 for path in (self._path, self._names_path, *self._obsolete):
@@ -363,7 +363,7 @@ class SlotWriter:
 
 
 def _chunks(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
-    """Split records into chunks that are sealed separately, to bound the memory for decoded rows."""
+    """Split write-ahead records into chunks that are converted to Parquet separately, to bound memory use."""
     chunk: list[Rows] = []
     size = 0
     for one in rows:
@@ -379,7 +379,7 @@ def _chunks(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
 
 
 def _marks(marks: WrittenMarks, keys: Iterable[Key]) -> Marks:
-    """Build the watermark record for these publishers, skipping those that are no longer tracked."""
+    """Build a record of these publishers' last written sequence numbers, skipping publishers no longer tracked."""
     known = [key for key in keys if key in marks.upto]
     unmatched = [(*key, marks.unmatched[key].pairs()) for key in known if key in marks.unmatched]
     return Marks([(*key, marks.upto[key]) for key in known], unmatched)

@@ -26,9 +26,9 @@ from cluster.output.segments import ROW_GROUP
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
-"""Number of small segments that are merged even if the result is small. Limits rewrites per row to log16(n)."""
+"""This many small segments are merged even if the result is still small. Limits rewrites per row to log16(n)."""
 UNCOUNTED_ROWS = 16_384
-"""Segments with fewer rows are not measured: even at 64 KiB per row they decode to at most 1 GiB."""
+"""The decoded size of segments with fewer rows is not measured: even at 64 KiB per row it is at most 1 GiB."""
 SPLIT_AT = 4
 """A segment is split if its decoded size exceeds this multiple of `memory_bytes`. Merging produces at most 2."""
 
@@ -57,7 +57,7 @@ class _UnreadableError(Exception):
 
 
 class Tidying:
-    """Runs compaction and retention for one slot. `merged` and `expired` count the affected segments."""
+    """Runs compaction and retention for one exit point's log. `merged` and `expired` count the affected segments."""
 
     def __init__(self, log: SlotLog, settings: TidySettings) -> None:
         self._log = log
@@ -83,7 +83,7 @@ class Tidying:
 
     @property
     def going(self) -> int:
-        """The number of files waiting for their grace period to end before deletion."""
+        """The number of replaced or expired segment files that are kept a little longer for current readers."""
         return len(self._going)
 
     def _unlink(self, now_s: float) -> None:
@@ -94,7 +94,7 @@ class Tidying:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
 
     def _sweep(self, now_s: float) -> None:
-        """Schedule the deletion of this slot's unlisted segment files, which an earlier writer left behind."""
+        """Schedule the deletion of segment files that an earlier writer left behind and the manifest does not list."""
         known = self._log.manifest.segments
         mine = f"{self._log.slot:05d}-"
         for folder in self._log.disk.names(""):
@@ -224,7 +224,7 @@ class _Size(NamedTuple):
 
 
 def _parts(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator[Iterator[pa.Table]]:
-    """Split tables into runs within both limits, each with at least one table. Exhaust each run before the next."""
+    """Split tables into groups within the memory and row limits. Consume each group before requesting the next."""
     ahead = next(tables, None)
 
     def part() -> Iterator[pa.Table]:

@@ -26,10 +26,10 @@ from cluster.output.write_ahead import read_wal
 
 class Finding(NamedTuple):
     problem: bool
-    """True for a problem, False for a harmless note."""
+    """True if data is lost or corrupt, False for harmless leftovers of a crash."""
     slot: int
     file: str
-    """The affected file, or empty if the finding concerns the whole slot."""
+    """The affected file, or empty if the finding concerns an exit point's whole log."""
     what: str
 
     def __str__(self) -> str:
@@ -149,7 +149,7 @@ class _Duplicates:
 
 
 class _Offsets:
-    """Finds duplicate and missing offsets in one slot."""
+    """Finds duplicate and missing offsets in one exit point's log."""
 
     def __init__(self) -> None:
         self._found = _Duplicates()
@@ -175,7 +175,7 @@ class _Offsets:
 
 
 class _Publications:
-    """Finds duplicate sequence numbers per publisher instance, across all slots."""
+    """Finds duplicate sequence numbers per publisher instance, across the logs of all exit points."""
 
     def __init__(self) -> None:
         self._seen: dict[tuple[str, int], _Duplicates] = {}

@@ -1,4 +1,4 @@
-"""The format and recovery of write-ahead files, which hold released rows until they are sealed into segments.
+"""The format and recovery of write-ahead files, which hold an exit point's output until it is converted to Parquet.
 
     _kittiwake/slot-00003/wal-TERM-NUMBER       a FileHead, then Rows records
     _kittiwake/slot-00003/names-TERM-NUMBER     Names records: the client id of each client number
@@ -34,7 +34,7 @@ _HEAD = struct.Struct("<4sII")
 _NAME = re.compile(r"(wal|names|marks)-(\d{10})-(\d{10})")
 
 MARKS_REMEMBERED = 1_000_000
-"""Maximum number of publishers per slot whose watermarks are kept (the most recent; about 200 bytes each)."""
+"""Maximum number of recent publishers whose last sequence number an exit point's log keeps (200 bytes each)."""
 
 
 class FileHead(msgspec.Struct, frozen=True, array_like=True, tag="begin"):
@@ -62,12 +62,12 @@ class Names(msgspec.Struct, frozen=True, array_like=True, tag="names"):
 
 
 class Marks(msgspec.Struct, frozen=True, array_like=True, tag="marks"):
-    """A record of publisher watermarks, used to deduplicate publications that are sent again after a crash."""
+    """A record of each publisher's last written sequence number (watermark), to drop duplicates after a crash."""
 
     marks: list[tuple[str, int, int]]
     """(publisher, instance, last written sequence number)."""
     unmatched: list[tuple[str, int, list[tuple[int, int]]]] = []
-    """Per publisher, sequence ranges up to the watermark that matched nothing and may be sent again."""
+    """Per publisher, earlier sequence ranges that matched nothing, so are not duplicates if they are sent again."""
 
 
 Record = FileHead | Rows | Names | Marks
@@ -97,7 +97,7 @@ class Scan:
     damaged: list[tuple[int, int]] = field(default_factory=list)
     """Byte ranges that were synced but are now corrupt."""
     torn: int | None = None
-    """The position of the discarded torn tail, or None."""
+    """The byte position of an incomplete write at the file's end, which is discarded, or None."""
 
 
 def scan(data: bytes, *, each_synced: bool = False) -> Scan:
@@ -174,7 +174,7 @@ class WalFile:
 
 
 def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
-    """Recover a slot's write-ahead files in offset order, skipping files that are deleted meanwhile.
+    """Recover an exit point's write-ahead files in offset order, skipping files that are deleted meanwhile.
 
     `sealed` is the first offset that is not yet in a segment.
     """
@@ -222,7 +222,7 @@ def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
 
 
 def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
-    """Read one write-ahead file, without checking for later writers.
+    """Read one write-ahead file, without checking whether a later writer has superseded its rows.
 
     Raises:
         OutputError: The file belongs to another slot or contains records of the wrong kind.
@@ -249,7 +249,7 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
 
 
 def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
-    """Return the records of a slot's newest marks file, or of its newest names file in each term."""
+    """Read an exit point's newest publisher watermark file ("marks"), or each writer's client id file ("names")."""
     folder = slot_folder(slot)
     for _ in range(5):
         named = [(parts[1:], name) for name in disk.names(folder) if (parts := file_named(name)) and parts[0] == kind]
@@ -267,7 +267,7 @@ def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
 
 
 def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMarks:
-    """Compute the publisher watermarks from Marks records and write-ahead files, most recent publisher last."""
+    """Compute each publisher's last written sequence number from saved watermarks and write-ahead files."""
     marks = WrittenMarks()
     for record in records:
         if isinstance(record, Marks):
@@ -282,7 +282,7 @@ def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMark
 
 
 def read_marks(disk: Disk, segments: Disk | None = None) -> WrittenMarks:
-    """Read the publisher watermarks of all slots. `segments` is the disk with the manifests, by default `disk`."""
+    """Read each publisher's last written sequence number from all logs. Manifests are on `segments`, or else `disk`."""
     marks = WrittenMarks()
     for name in disk.names(FOLDER):
         slot = slot_named(name)

@@ -1,4 +1,4 @@
-"""Reads the matched output with Apache Spark.
+"""Reads the matched output (the log of matched publications) with Apache Spark.
 
     spark = session("readings")
     spark.read.format("kittiwake").load("out/")                  see cluster.spark.source

@@ -28,7 +28,7 @@ MAJOR_MAX = 25
 """The range of Java versions that Spark 4.3 documents as supported."""
 
 CORRUPTING = ("25", "25.0.0", "25.0.1", "25.0.2")
-"""Java versions whose G1 collector can silently corrupt data during compression, as of Parquet files (JDK-8377811)."""
+"""Java versions whose G1 collector can silently corrupt data being compressed, such as Parquet files (JDK-8377811)."""
 
 DROPPED = ("--add-modules=jdk.incubator.vector", "--add-opens=java.base/sun.security.action=ALL-UNNAMED")
 """JVM options from Spark to remove: an optional module, and a package that no longer exists in Java 24."""

@@ -1,4 +1,4 @@
-"""The position of a streaming query, as the next offset per slot, and the choice of each micro-batch's range.
+"""Tracks a streaming query's next offset in each exit point's log (slot), and chooses each micro-batch's range.
 
 A slot that is missing from a position is at offset 0, so a slot added by a scale-out is read from its first row.
 """
@@ -11,7 +11,7 @@ from cluster.errors import SparkError
 from cluster.output.reader import SlotRange
 
 Offsets = dict[int, int]
-"""Slot -> the next offset to read."""
+"""The next offset to read in each exit point's log, by exit point number (slot)."""
 
 
 def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
@@ -25,7 +25,7 @@ def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
 
 
 def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
-    """Return the next micro-batch's end offsets, dividing `rows_max` among the slots in proportion to their backlog.
+    """Return the next micro-batch's end offsets, dividing `rows_max` among the exit points' logs by their backlog.
 
     Raises:
         SparkError: A slot's log (`ends`) ends before the query's position, so the checkpoint is from another log.

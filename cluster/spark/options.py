@@ -21,9 +21,9 @@ class Options:
     """Only rows for which this filter is true are read."""
     columns: tuple[str, ...] | None = None
     starting_offsets: str | Offsets = "earliest"
-    """Where a new streaming query starts: `earliest`, `latest`, or the next offset per slot."""
+    """Where a new streaming query starts: `earliest`, `latest`, or an offset for each exit point's log."""
     max_offsets_per_trigger: int | None = None
-    """Maximum rows per micro-batch over all slots, or None for no limit."""
+    """Maximum rows per micro-batch over the logs of all exit points, or None for no limit."""
     fail_on_data_loss: bool = True
     """Whether deleted or corrupt rows fail the query instead of being skipped."""
 

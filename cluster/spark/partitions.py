@@ -49,7 +49,7 @@ class SegmentPartition(InputPartition):
 
 
 def plan_partitions(pieces: Sequence[Piece], cores: int) -> list[SegmentPartition]:
-    """Group segment ranges into about two input partitions per core, keeping their order and never mixing slots."""
+    """Group segment ranges, in order, into about two Spark partitions per core, each from one exit point's log."""
     total = sum(piece.segment.bytes for piece in pieces)
     bytes_max = max(BYTES_MIN, min(BYTES_MAX, total // (2 * cores)))
     found: list[SegmentPartition] = []

@@ -86,7 +86,7 @@ class BatchReader(DataSourceReader):
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
-    """Reads the matched output as a stream. Offsets map each slot, as a string, to its next offset."""
+    """Reads the matched output as a stream. A Spark offset maps each exit point's number to its next log offset."""
 
     def __init__(self, options: Options, schema: StructType) -> None:
         self._options = options
@@ -172,7 +172,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
 
 def open_sealed(path: str) -> Log:
-    """Open the log, first sealing any write-ahead files of a stopped cluster. Raises OutputError."""
+    """Open the log, first converting a stopped cluster's write-ahead files to Parquet. Raises OutputError."""
     for slot, reason in seal_ended_at(path).failed.items():
         _log.warning("%s: slot %d: unsealed rows cannot be read: %s", path, slot, reason)
     return open_log(path)

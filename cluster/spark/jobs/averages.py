@@ -36,7 +36,7 @@ def hourly_means(found: DataFrame) -> DataFrame:
 
 
 def hour_periods(hours: DataFrame, timezone: str) -> DataFrame:
-    """Convert hourly means to the period columns. Works on streams too."""
+    """Convert hourly means to the table layout that all averaging periods share. Works on streams too."""
     local = F.from_utc_timestamp("start", timezone)
     return hours.select(
         F.lit("hour").alias("averaging"),
@@ -53,7 +53,7 @@ def hour_periods(hours: DataFrame, timezone: str) -> DataFrame:
 
 
 def eight_hour_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFrame:
-    """Return each day's highest eight-hour running mean, with its coverage."""
+    """Return each day's highest eight-hour running mean, and the fraction of the day that has data (coverage)."""
     spans = hours.groupBy(*PLACE).agg(F.min("start").alias("first"), F.max("start").alias("last"))
     every = spans.select(*PLACE, F.explode(F.sequence("first", "last", F.expr("INTERVAL 1 HOUR"))).alias("start"))
     dense = every.join(hours, [*PLACE, "start"], "left")
@@ -75,7 +75,7 @@ def eight_hour_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> D
 
 
 def day_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFrame:
-    """Return the daily means of the hourly means, with their coverage."""
+    """Return the daily means of the hourly means, and the fraction of each day's hours that have data (coverage)."""
     day = F.to_date(F.from_utc_timestamp("start", timezone)).alias("day")
     days = hours.groupBy(*PLACE, day).agg(F.avg("mean").alias("mean"), F.count("mean").alias("values"))
     start = F.to_utc_timestamp(F.col("day").cast("timestamp"), timezone)
@@ -84,7 +84,7 @@ def day_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFram
 
 
 def year_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFrame:
-    """Return the yearly means of the hourly means. Years with too little coverage are marked incomplete."""
+    """Return the yearly means of the hourly means. Years with too few measured hours are marked incomplete."""
     year = F.year(F.from_utc_timestamp("start", timezone)).alias("year")
     years = hours.groupBy(*PLACE, year).agg(F.avg("mean").alias("mean"), F.count("mean").alias("values"))
     day = F.make_date("year", F.lit(1), F.lit(1))
@@ -96,7 +96,7 @@ def year_periods(hours: DataFrame, timezone: str, coverage: Coverage) -> DataFra
 
 
 def periods(hours: DataFrame, averagings: set[Averaging], timezone: str, coverage: Coverage) -> DataFrame:
-    """Return the union of the periods of the given averaging types, which must not be empty."""
+    """Return one table with the means of all requested kinds (hour, eight hours, day, year). Needs at least one."""
     frames = []
     if "hour" in averagings:
         frames.append(hour_periods(hours, timezone))

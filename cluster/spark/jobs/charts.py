@@ -37,7 +37,7 @@ def name_of(quantity: str) -> str:
 
 
 def exceeded(compliance: Sequence[Compliance], set_: str) -> dict[str, list[Compliance]]:
-    """Return the violated limits of a limit set by station, omitting stations without violations."""
+    """Return, by station, the exceeded air quality limits of one named set. Stations without any are omitted."""
     found: dict[str, list[Compliance]] = {}
     for one in compliance:
         if one.set == set_ and not one.kept:
@@ -46,12 +46,12 @@ def exceeded(compliance: Sequence[Compliance], set_: str) -> dict[str, list[Comp
 
 
 def grade(count: int) -> tuple[int, str, str]:
-    """Return the entry of GRADES for a station that exceeded `count` limits."""
+    """Return the map's colour class and legend text (from GRADES) for a station that exceeded `count` limits."""
     return GRADES[min(count, len(GRADES) - 1)]
 
 
 def station_map(facts: Facts, set_: str) -> str:
-    """Draw a map of the stations, coloured by how many limits of a set each one exceeded."""
+    """Draw a map of the stations, coloured by how many air quality limits of the named set each one exceeded."""
     placed = [(one, one.lat, one.lon) for one in facts.stations if one.lat is not None and one.lon is not None]
     if not placed:
         return ""
@@ -233,7 +233,7 @@ def heat_map(facts: Facts, quantity: str) -> str:
 
 
 def delay_plot(facts: Facts) -> str:
-    """Plot latency percentiles over time on a logarithmic scale, with the transitions marked."""
+    """Plot latency percentiles over time on a logarithmic scale, with cluster resizes marked."""
     rows = facts.delays
     if not rows:
         return ""
@@ -304,5 +304,5 @@ def _delay_words(row: Delay) -> str:
 
 
 def transition_rows(phases: Sequence[Phase]) -> list[list[Phase]]:
-    """Group the phases (before, during, after) by transition."""
+    """Group the latency rows (before, during, after) by the cluster resize that they belong to."""
     return [list(group) for _, group in groupby(phases, key=lambda one: one.number)]

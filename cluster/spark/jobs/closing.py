@@ -1,4 +1,4 @@
-"""Streaming watermarks that tolerate stations with wrong clocks.
+"""Spark streaming watermarks that tolerate sensor stations with wrong clocks.
 
 With a single watermark, one station whose clock is months ahead would close the windows of all others. So stations are
 hashed into GROUPS, each with its own watermark, and Spark uses the lowest. Implausible timestamps advance no watermark.
@@ -24,7 +24,7 @@ WATERMARK: Final = "spark.watermarkDelayMs"
 
 
 def closing(found: DataFrame, time: str, options: JobOptions) -> DataFrame:
-    """Add the watermarks to a stream from `readings.followed`, for windows over the column `time`."""
+    """Add Spark watermarks to a stream of sensor readings, so that windows over the column `time` can close."""
     # With multiple stateful operators allowed, Spark would reject more than one watermark.
     found.sparkSession.conf.set("spark.sql.streaming.statefulOperator.allowMultiple", "false")
     delay_s = options.watermark_s + options.columns.ahead_s  # timestamps may be up to `ahead_s` in the future

@@ -1,4 +1,4 @@
-"""The `delay` job: latency from acceptance to release, per minute, slot and epoch, and around each transition.
+"""The `delay` job: latency inside the broker, per minute, exit point and cluster view, and around each resize.
 
 The timestamps come from a connection point and an exit point, so across machines the latency includes their clock skew.
 
@@ -36,7 +36,7 @@ SPAN_COLUMNS = (
 
 
 class EpochSeen(msgspec.Struct, frozen=True):
-    """The times of the first and last release in an epoch."""
+    """When exit points passed on the first and the last publication under one cluster view number (epoch)."""
 
     epoch: int
     first: datetime
@@ -45,7 +45,7 @@ class EpochSeen(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ViewChanges:
-    """A transition: one or more consecutive view changes. `start` and `end` exclude the margins."""
+    """One resize or recovery of the cluster, from `start` to `end`, made up of consecutive membership view changes."""
 
     number: int
     label: str
@@ -60,7 +60,7 @@ def delay_ms() -> Column:
 
 
 def by(log: DataFrame, *keys: Column | str) -> DataFrame:
-    """Group by the keys, and return the columns publications, p50_ms, p95_ms, p99_ms and max_ms."""
+    """Return the publication count and the latency (p50, p95, p99, maximum) for each group of `keys`."""
     shares = F.percentile("delay_ms", F.array(F.lit(0.5), F.lit(0.95), F.lit(0.99)))
     grouped = log.withColumn("delay_ms", delay_ms()).groupBy(*keys)
     frame = grouped.agg(
@@ -72,13 +72,13 @@ def by(log: DataFrame, *keys: Column | str) -> DataFrame:
 
 
 def minutes(log: DataFrame) -> DataFrame:
-    """Return latency percentiles by minute of release, slot and epoch. Works on streams too."""
+    """Return latency percentiles by minute, exit point (slot) and cluster view (epoch). Works on streams too."""
     frame = by(log, F.window("time_released", "1 minute").alias("span"), "slot", "epoch")
     return frame.select(F.col("span.start").alias("minute"), *(name for name in frame.columns if name != "span"))
 
 
 def epochs_seen(log: DataFrame) -> list[EpochSeen]:
-    """Return the epochs in the log, ascending."""
+    """Return the cluster view numbers (epochs) in the log, ascending, each with the time span of its rows."""
     rows = (
         log.groupBy("epoch").agg(F.unix_micros(F.min("time_released")), F.unix_micros(F.max("time_released"))).collect()
     )
@@ -93,7 +93,7 @@ def from_us(micros: int) -> datetime:
 def transitions(
     seen: Sequence[EpochSeen], margin_s: float, operations: Sequence[tuple[str, Sequence[int]]] | None = None
 ) -> list[ViewChanges]:
-    """Group the log's view changes into transitions, in order.
+    """Group the changes of cluster view (epoch) seen in the log into resizes, in time order.
 
     `operations` lists each scaling operation's name and epochs. Epochs that are not listed are grouped by time.
     """
@@ -128,7 +128,7 @@ def transitions(
 
 
 def phases(changes: Sequence[ViewChanges], margin_s: float) -> list[tuple[int, str, int, int, str, datetime, datetime]]:
-    """Return each transition's before, during and after spans as rows of SPAN_COLUMNS. Ends are exclusive."""
+    """Return the time spans before, during and after each resize, as rows of SPAN_COLUMNS. Ends are exclusive."""
     margin, around = timedelta(seconds=margin_s), timedelta(seconds=AROUND_S)
     rows = []
     for one in changes:
@@ -139,7 +139,7 @@ def phases(changes: Sequence[ViewChanges], margin_s: float) -> list[tuple[int, s
 
 
 def around_transitions(log: DataFrame, options: JobOptions) -> DataFrame:
-    """Return the latency percentiles of each phase of each transition. They are null for an empty phase."""
+    """Return the latency percentiles before, during and after each resize. They are null without publications."""
     spans = phases(transitions(epochs_seen(log), options.margin_s, options.operations), options.margin_s)
     frame = log.sparkSession.createDataFrame(spans, SPAN_COLUMNS)
     keys = ["number", "phase"]

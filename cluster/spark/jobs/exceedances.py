@@ -56,7 +56,7 @@ def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
 
 
 def compare_with_limits(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
-    """Join each averaging period with the limits that apply to it, adding the boolean column `above`."""
+    """Join each hourly, daily or yearly mean with the air quality limits for it, adding the boolean column `above`."""
     wanted: set[Averaging] = {limit.averaging for limit in limits.limits}
     spoken_of = sorted({limit.quantity for limit in limits.limits})
     hours = hourly_means(found.where(F.col("quantity").isin(spoken_of))).cache()
@@ -68,7 +68,7 @@ def compare_with_limits(found: DataFrame, limits: Limits, timezone: str) -> Data
 
 
 def episodes(compared: DataFrame) -> DataFrame:
-    """Return the runs of consecutive periods above a limit that reach the limit's minimum length.
+    """Return the episodes: consecutive averaging periods above an air quality limit, if they last long enough.
 
     `last` is the start of a run's last period, and `hours` its duration (whole days for eight-hour means).
     """
@@ -92,7 +92,7 @@ def episodes(compared: DataFrame) -> DataFrame:
 
 
 def exceedances(compared: DataFrame) -> DataFrame:
-    """Return the periods above a limit, omitting runs shorter than the limit's `consecutive` count."""
+    """Return the means above an air quality limit, unless the limit requires more consecutive ones than occurred."""
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
     island = Window.partitionBy("limit", "station", "island")
     above = compared.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))

@@ -33,7 +33,7 @@ class Station(msgspec.Struct, frozen=True):
 
 
 class Compliance(msgspec.Struct, frozen=True):
-    """A station's compliance with one limit in one year; see `exceedances.compliance`."""
+    """A station's compliance with one air quality limit in one year; see `exceedances.compliance`."""
 
     limit: str
     set: str
@@ -72,7 +72,7 @@ class Day(msgspec.Struct, frozen=True):
 
 
 class High(msgspec.Struct, frozen=True):
-    """One of a quantity's highest readings. `time` is local."""
+    """One of the highest readings of a measured quantity, such as NO2. `time` is local."""
 
     rank: int
     value: float
@@ -92,7 +92,7 @@ class Delay(msgspec.Struct, frozen=True):
 
 
 class Phase(msgspec.Struct, frozen=True):
-    """Latency before, during or after a transition. The percentiles are None if nothing was released."""
+    """Latency before, during or after a cluster resize. The percentiles are None if there were no publications."""
 
     number: int
     label: str
@@ -130,7 +130,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     phases: list[Phase]
     epochs: list[int]
     whole: bool = True
-    """False for the preliminary report, which lacks compliance and latency."""
+    """Whether the report is complete. The preliminary one lacks the limit checks and the latency."""
 
 
 def gather(

@@ -56,10 +56,10 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """A summary of the workload, which the autoscaler's capacity model can use as its prior."""
+    """A summary of the workload, from which the autoscaler can estimate matching costs before it has measured any."""
 
     since: datetime
-    """The first acceptance time, in UTC."""
+    """When the broker accepted the log's earliest publication, in UTC."""
     until: datetime
     seconds: float
     log_holds: str
@@ -67,7 +67,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     publications: int
     publications_per_second: float
     publications_per_second_peak: float
-    """The rate in the busiest minute."""
+    """Publications per second in the busiest minute."""
     matched_share: float
     matches_per_publication: Spread
     notifications_per_publication: float
@@ -76,7 +76,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     subscriptions_seen: int
     """Number of subscriptions that matched at least once."""
     subscriptions_open: int | None
-    """None unless given in the job's options."""
+    """The total number of open subscriptions, or None unless it was given in the job's options."""
     share_never_matched: float | None
     clients_seen: int
 

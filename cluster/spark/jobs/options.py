@@ -23,7 +23,7 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     columns: ReadingColumns = ReadingColumns()
     """The attribute names for station, time and so on, and the local timezone."""
     interval_s: Positive = 3_600.0
-    """The expected time between a station's readings of one quantity, used to compute coverage."""
+    """The expected time between a station's readings of one quantity, used to compute how complete the data is."""
     watermark_s: Count = 7_200
     """How far a streamed reading may lag behind the latest one and still count in its window."""
     limits: Limits = Limits()
@@ -32,15 +32,15 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The window length for `topk`. Must be a multiple of `slide_s`."""
     slide_s: Count = 3_600
     pairs_of: Count = 200
-    """Number of most-matched subscriptions for which `interest` computes the overlap."""
+    """The `interest` job counts shared matches for every pair of this many most-matched subscriptions."""
     open_subscriptions: int | None = None
     """Total open subscriptions, including those that never matched, if known."""
     publications: int | None = None
     """Total publications, including those not in the log, if known."""
     margin_s: Positive = 10.0
-    """Length of the periods before and after a transition that `delay` compares with it."""
+    """Length of the periods before and after a resize, whose latency the `delay` job compares with that during it."""
     operations: tuple[tuple[str, tuple[int, ...]], ...] | None = None
-    """Each scaling operation's name and epochs, from `kittiwake transitions --json`."""
+    """Each scaling operation's name and cluster view numbers (epochs), from `kittiwake transitions --json`."""
     delta: bool = False
     """Whether `store` writes a Delta Lake table instead of plain Parquet."""
 

@@ -24,7 +24,7 @@ COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "inte
 YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
 
 TIMES = "times"
-"""The name of the observed metric under which a streaming query reports its `Times`."""
+"""The name of the Spark metric under which a streaming query reports its counts of unusable timestamps."""
 MAPS = ("numbers", "integers", "strings")
 ISO = r"^\d{4}-\d\d?-\d\d?([T ]\d.*)?$"
 """Matches text that starts with a date. Spark would interpret a bare time as today."""
@@ -35,11 +35,11 @@ class Times(msgspec.Struct, frozen=True):
 
     publications: int = 0
     without: int = 0
-    """The attribute was missing."""
+    """Number of publications without the time attribute."""
     unread: int = 0
-    """The attribute could not be parsed as a time."""
+    """Number of publications whose time attribute could not be parsed."""
     ahead: int = 0
-    """The time was too far after the publication was accepted."""
+    """Number of publications whose time attribute was too far ahead of the broker's clock."""
 
     def words(self, columns: ReadingColumns) -> list[str]:
         """Return warnings for the user about unusable time attributes."""
@@ -93,7 +93,7 @@ def _is_there(columns: ReadingColumns) -> Column:
 
 
 def times_counted(columns: ReadingColumns) -> list[Column]:
-    """Return the aggregate expressions that compute the fields of `Times`."""
+    """Return the Spark aggregates that count publications with a missing, invalid or future time attribute."""
     there = _is_there(columns)
     own = own_time(columns)
     return [
@@ -124,7 +124,7 @@ def readings(log: DataFrame, columns: ReadingColumns) -> DataFrame:
 
 
 def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
-    """Extract the readings from a streaming log, and report `Times` in the query's progress.
+    """Extract sensor readings from a streaming log, and count unusable timestamps in the query's progress.
 
     The extra column `believed` is true if the timestamp is plausible. Readings in the future, which occur if the
     cluster's own clock was ahead, are dropped.

@@ -1,4 +1,4 @@
-"""The `store` job: copies the log exactly once into a table partitioned by day and station.
+"""The `store` job: copies each row of the log exactly once into a table partitioned by day and sensor station.
 
     DIR/store/day=2017-01-31/station=Retiro/batch-000000000012.parquet
 

@@ -59,7 +59,7 @@ class Stream:
     apply: Apply | None = None
     """An idempotent writer, called with (Arrow table, batch id, results folder). The default upserts by key."""
     on_frame: Callable[[DataFrame, int, Path], None] | None = None
-    """Like `apply`, but receives the micro-batch as a DataFrame."""
+    """An idempotent writer, called with (DataFrame, batch id, results folder). Replaces `apply` if set."""
 
 
 def write(result: FinishedTable, folder: Path) -> Path:
@@ -138,7 +138,7 @@ def checkpoint(folder: Path, table: Table) -> Path:
 
 
 def check_stream(folder: Path, table: Table) -> None:
-    """Raise SparkError if the table already exists without a stream checkpoint."""
+    """Raise SparkError if the table exists without a stream checkpoint, so that a stream cannot overwrite it."""
     place = folder / table.name
     if place.exists() and any(place.iterdir()) and not checkpoint(folder, table).exists():
         raise SparkError(f"{place}: this table exists without a stream checkpoint; choose another folder")
