@@ -1,4 +1,4 @@
-"""The coordinator's snapshot of the cluster, and its counters of view changes, recoveries and operations."""
+"""The coordinator's snapshot of the cluster, and its counts of view changes, recoveries and scaling operations."""
 
 from __future__ import annotations
 

@@ -501,7 +501,7 @@ class MqttConnection:
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
 
     def has_no_deadline(self, until_ms: int) -> bool:
-        """Return whether `tick` can be skipped until this time, provided that `received` keeps returning False."""
+        """Return whether timeout checks can be skipped until this time, if reads keep taking the fast path."""
         if not self._is_idle or self._connect is None or self._heard is None:
             return False
         return not self._connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self._connect.keep_alive

@@ -32,7 +32,7 @@ from cluster.mqtt.properties import write_properties
 from cluster.mqtt.reasons import RETURN_CODES, Reason, ViolationError
 
 _short_head = struct.Struct(">BBH").pack
-"""Packs a packet's first byte, a remaining length below 128, and a two-byte integer."""
+"""Packs a packet's first byte, a one-byte Remaining Length, and a topic length or packet identifier."""
 
 
 def encode(packet: Packet, version: int) -> bytes:

@@ -38,7 +38,7 @@ _FIRST_BYTES: dict[tuple[bool, bool] | None, dict[str, int]] = {
     for wants_qos in (False, True)
     for keeps_retain in (False, True)
 }
-"""The first byte of a PUBLISH, by the subscription's options and then by the prefix of the encoded content."""
+"""The first byte of an outgoing PUBLISH, by subscription options and then by the message's QoS and retain flag."""
 
 _CACHED_TOPIC_LENGTH = 256
 _array_head = struct.Struct(">BI").pack

@@ -23,7 +23,7 @@ from cluster.wire.frames import KeepIdentifiers
 from cluster.wire.mqtt_state import ReceivedMessage
 
 STORED = 4096
-"""Maximum number of stored identifiers that await PUBREL; the oldest is evicted. MQTT 3.1.1 sets no limit."""
+"""Maximum stored QoS 2 packet identifiers that await PUBREL; the oldest is evicted. MQTT 3.1.1 sets no limit."""
 
 
 class Receipts:
@@ -84,7 +84,7 @@ class Receipts:
             self._link.write(PubcompPacket(packet_id))
 
     def stored(self, request: int) -> None:
-        """Send the PUBCOMP that was waiting for this request, if any."""
+        """Send the PUBCOMP, if any, that was waiting for this request to delete its packet identifier from disk."""
         if request in self._releasing:
             self._link.write(PubcompPacket(self._releasing.pop(request)))
 

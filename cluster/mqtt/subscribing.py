@@ -168,7 +168,7 @@ class Subscribing:
         return True
 
     def _open_chunk(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
-        """Open the next chunk of a packet's subscriptions. None is opened if one topic filter is malformed."""
+        """Open as many of a SUBSCRIBE's subscriptions as may be parsed at once, or none if one is malformed."""
         requests, first = packet.requests, len(answer.reasons)
         where_length = sum(len(value) for _, value in where)
         size = chunk_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
@@ -326,7 +326,7 @@ class Subscribing:
         self._write(answer)
 
     def resume_some(self, stored: list[tuple[int, str]]) -> None:
-        """Restore one chunk of a persistent session's subscriptions, and remove that chunk from `stored`."""
+        """Restore as many stored subscriptions as may be parsed at once, and remove them from `stored`."""
         count = 0
         while count < len(stored) and not self._budget.must_wait:
             number, text = stored[count]

@@ -50,7 +50,7 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     filter: Tree
     """The topic filter and the content filters, combined for the matchers."""
     group: str = ""
-    """The group of a shared subscription, or ""."""
+    """The group name of an MQTT shared subscription (`$share/GROUP/`), or ""."""
     echo: str = ""
     """The subscription's `where/FILTER/` prefix, which is repeated in the topics of delivered messages, or ""."""
     rule: str = ""

@@ -237,7 +237,7 @@ def _is_number(cell: str) -> bool:
 
 
 def _is_data(row: list[str], numeric: set[int], digits: set[int]) -> bool:
-    """Return whether a row is data, not a header: its numeric columns hold a number or nothing, and not all nothing.
+    """Return whether a row is data: its numeric columns have at least one number, and their other cells are blank.
 
     `digits` are the columns that usually contain digits, such as dates and codes. A row with only words in those is not
     data.

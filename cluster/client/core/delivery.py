@@ -41,7 +41,7 @@ from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, Noti
 from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
-"""How many receive windows of notifications an unread stream may buffer."""
+"""The buffer limit of a stream that the application does not read, as a multiple of the receive window."""
 _KEYS_KEPT = 4096
 _PUBLISHERS_KEPT = 100_000
 """Maximum publishers tracked for deduplication, at about 200 bytes each."""
@@ -91,9 +91,9 @@ class Delivery:
         """Why the broker ended subscriptions of an earlier program before this one resumed them, by number."""
         self._inboxes: dict[int, Inbox] = {}
         self._stray: set[int] = set()
-        """Subscription numbers whose inbox is closed, but for which the broker may still send notifications."""
+        """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
         self._detached: list[Inbox] = []
-        """Closed inboxes that still hold notifications."""
+        """The queues of ended streams that still hold unread notifications."""
         self._stale = True
         """Whether the routing caches (`_alone`, `_alone_numbers`, `_keys`) are outdated. They are rebuilt lazily,
         because thousands of subscriptions can open at once.
@@ -177,7 +177,7 @@ class Delivery:
         self._stale = True
 
     def abandon(self) -> None:
-        """Drop all routes when the client ends. Queued notifications can still be read."""
+        """Stop routing notifications to any stream, because the client has ended. Queued ones can still be read."""
         self._inboxes.clear()
         self._served.clear()
         self._stray.clear()
@@ -221,7 +221,7 @@ class Delivery:
 
     @property
     def _unread_count(self) -> int:
-        """The number of unread notifications that use credit."""
+        """The number of unread notifications that count against the receive window."""
         return self.received - self.taken if self.positions is None else self.positions.outstanding
 
     @property
@@ -576,7 +576,7 @@ class Delivery:
         initial: bool = False,
         facts: Facts | None = None,
     ) -> set[Inbox]:
-        """Dispatch one notification and return its inboxes. `counted`: it uses the current connection's credit."""
+        """Queue one notification for its streams and return their inboxes. With `counted`, it uses receive credit."""
         if self._stale:
             self._derive()
         if self._served_in_context.numbers and facts is None:

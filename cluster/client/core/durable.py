@@ -36,7 +36,7 @@ class DurableInboxes:
             delivery.share_again(inbox)
 
     def give_back(self, inboxes: Collection[Inbox]) -> list[int]:
-        """Start returning these inboxes' unread notifications to the broker. `given_back` completes the step.
+        """Start returning these streams' unread notifications to the broker's disk, to free the receive window.
 
         Returns:
             The positions of all other unacknowledged notifications, which the client keeps.
@@ -52,7 +52,7 @@ class DurableInboxes:
         return [position for position in self._delivery.positions.unsettled() if position not in unread]
 
     def given_back(self, inbox: Inbox) -> None:
-        """Discard an inbox's returned notifications, after the broker has confirmed that it keeps them."""
+        """Discard the unread notifications that were returned to the broker, once it confirms that it has them."""
         returned, inbox.returned = inbox.returned or (), None
         for notification in returned:
             notification._holders -= 1

@@ -116,9 +116,9 @@ class _Entry:
 
     def __init__(self, policy: str, valid: bool) -> None:
         self.valid = valid
-        """Whether to request retained publications each time the subscription is opened or restored."""
+        """Whether the subscription asks for the retained publications each time it is opened or restored."""
         self.filter: str | None = None
-        """The filter that the broker last confirmed, or None while the subscription is opening."""
+        """The subscription's filter as last confirmed by the broker, or None while it is opening."""
         self.policy = policy
         self.closing = False
 
