@@ -191,7 +191,7 @@ class AccessPoint:
             self._send_batch()
 
     def _view_for(self, connection_point: int) -> View | None:
-        """Return the view that applies to this connection point's messages at the moment."""
+        """Return the cluster view, current or next, by which this connection point's publications are routed."""
         if self._next is None:
             return self._view
         assert self._view is not None, "a second view before a first"
@@ -253,7 +253,7 @@ class AccessPoint:
         self._out.append(Broadcast(copy.peers, batch))
 
     def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
-        """Assign each run an exit point and a first sequence number in that exit point's stream."""
+        """Assign an exit point and a first sequence number to each run (consecutive publications of one client)."""
         if len(view.exit_points) == 1:
             key = view.epoch, view.exit_points[0]
             sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
@@ -348,7 +348,7 @@ class AccessPoint:
             self._switch()
 
     def _switch(self) -> None:
-        """Send Switch to the matchers, after all publications of the current epoch have been sent."""
+        """Send the Switch message, which tells the matchers that no more publications use the old cluster view."""
         assert self._view is not None, "a second view before a first"
         assert self._next is not None, "no next view"
         self._send_batch()
@@ -397,7 +397,7 @@ class AccessPoint:
             self._out.append(Flush())
 
     def _recover(self, view: View) -> None:
-        """Discard all in-flight state and serve this view."""
+        """Discard all in-flight state after a crash in the cluster, and route by this cluster view from now on."""
         self._view = view
         self._since = view.epoch
         self._next = self._gathered_view = None
@@ -444,7 +444,7 @@ def _joined(messages: list[Publications]) -> Publications:
 
 
 def _cut(message: Publications, ends: list[int]) -> list[Publications]:
-    """Split the message before each run index in `ends`, whose last element is the number of runs."""
+    """Split a batch at the indices `ends` into its per-client runs. The last index is the number of runs."""
     if len(ends) == 1:
         return [message]
     firsts = list(accumulate([run.count for run in message.runs], initial=0))
@@ -460,7 +460,7 @@ def _cut(message: Publications, ends: list[int]) -> list[Publications]:
 
 
 def _split(message: Publications, size: int) -> list[Publications]:
-    """Split the message between runs, so that each part except the last has at least `size` publications."""
+    """Split a batch into parts of at least `size` publications (except the last), keeping each client's run whole."""
     ends, count = [], 0
     for end, run in enumerate(message.runs[:-1] if len(message.lengths) // 4 > size else (), start=1):
         count += run.count
@@ -471,7 +471,7 @@ def _split(message: Publications, size: int) -> list[Publications]:
 
 
 def _by_copy(message: Publications, copies: list[int]) -> dict[int, Publications]:
-    """Group the runs into one message per matcher copy, keeping their order. `copies[i]` is the copy for run i."""
+    """Split a batch by matcher replica (copy), keeping the order. `copies[i]` is the replica for `message.runs[i]`."""
     ends = [end for end in range(1, len(copies)) if copies[end] != copies[end - 1]] + [len(copies)]
     parts: defaultdict[int, list[Publications]] = defaultdict(list)
     for end, part in zip(ends, _cut(message, ends), strict=True):

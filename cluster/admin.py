@@ -66,7 +66,7 @@ class Admin:
         wait: bool = True,
         timeout_s: float | None = None,
     ) -> Document:
-        """Resize layers and replace slices in one operation, and return the operation.
+        """Resize layers and replace broker processes (slices) in one scaling operation, and return that operation.
 
         Args:
             matchers: The number of partitions of the subscriptions.
@@ -89,7 +89,7 @@ class Admin:
     async def replace(
         self, layer: str, slot: int, *, strategy: str | None = None, wait: bool = True, timeout_s: float | None = None
     ) -> Document:
-        """Replace a slice with a new process in another slot. The other arguments are as in `scale`."""
+        """Replace one broker process with a new one in another slot. The other arguments are as in `scale`."""
         return await self.scale(replace=[(layer, slot)], strategy=strategy, wait=wait, timeout_s=timeout_s)
 
     async def plan(
@@ -144,7 +144,7 @@ class Admin:
         return await self._request("usage", {})
 
     async def abort(self) -> Document:
-        """Abort the running operation and return it. A view change that is already committed completes first."""
+        """Abort the running scaling operation and return it. A step that is already committed completes first."""
         number: int = (await self._request("abort", {}))["operation"]
         return await self._operation(number)
 
@@ -204,7 +204,7 @@ class Admin:
         return await self._request("autoscaler", {"action": action, **arguments})
 
     async def users(self, document: bytes | None = None, *, failed: str | None = None) -> Document:
-        """Optionally install new users, and return how far the current version has propagated.
+        """Optionally install a new user list, and report which connection points have yet to apply the latest one.
 
         Args:
             document: The result of `cluster.users.document.encode`. Empty removes all users, and None changes nothing.
@@ -252,7 +252,7 @@ class Admin:
             answer = await self._request("conditions", {})
 
     async def wait(self, number: int, timeout_s: float | None = None) -> Document:
-        """Wait for an operation to finish and return it. A merged operation is followed to its successor."""
+        """Wait for a scaling operation to finish and return it. If a later one supersedes it, wait for that one."""
         try:
             async with asyncio.timeout(timeout_s):
                 while True:

@@ -1,4 +1,4 @@
-"""Cluster membership for every slice: joining, connecting lanes, sending heartbeats and reports, and leaving.
+"""Cluster membership of a broker process (slice): joining, connecting to peers, heartbeats, reports, and leaving.
 
 LaneUp (coordinator)  ->  send Join
 Install               ->  connect to the next layer's slices, then send Installed
@@ -58,7 +58,7 @@ DOWNSTREAM = {
     MATCHER: EXIT_POINT,
     EXIT_POINT: CONNECTION_POINT,
 }
-"""The layer to which each layer opens its lanes. Lanes are bidirectional."""
+"""The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
 OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire})
 """The membership messages, which `Role` handles in addition to or instead of the layer's state machine."""
@@ -73,7 +73,7 @@ class Machine(Protocol):
 
 
 def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> Machine:
-    """Create the state machine for a slice. The matcher is imported lazily, because it loads the compiled index.
+    """Create the state machine for a broker process. The matcher is imported lazily, as it loads the compiled index.
 
     Args:
         key: A random HMAC key for a connection point's cache of successful logins.
@@ -89,7 +89,7 @@ def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"")
 
 
 class Role:
-    """Wraps a layer's state machine and handles the slice's cluster membership.
+    """Wraps the state machine of a broker process (slice), and handles that process's cluster membership.
 
     Args:
         join: The message to send to the coordinator on connecting.
@@ -167,7 +167,7 @@ class Role:
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
 
     def _disconnect_dropped(self, message: Install | Recover) -> list[Instruction]:
-        """Close the lanes to matchers that a failover has removed from the view.
+        """Close the links (lanes) to dead matchers that a failover has removed from the cluster view.
 
         Gone also closes them, but is lost if the coordinator crashes. Such a lane may never be replaced, and its
         unacknowledged messages would prevent this slice from ever leaving.
@@ -183,7 +183,7 @@ class Role:
         return [member for member in view.members if member.layer == DOWNSTREAM[self.peer.layer]]
 
     def _within(self, before: View, after: View) -> dict[Peer, Member]:
-        """Return the slices of the same layer with which this one exchanges state during the view change."""
+        """Return the processes of this layer with which this one exchanges state when the membership changes."""
         slots: set[int] = set()
         if self.peer.layer == MATCHER:
             for _, source, target in group_moves(before.owners, after.owners):
@@ -199,7 +199,7 @@ class Role:
     def _connect(
         self, dialled: list[Member], within: dict[Peer, Member], answer: Installed | Prepared
     ) -> list[Instruction]:
-        """Open the missing lanes, and send `answer` once all are connected. Within a layer, the lower slot dials."""
+        """Open the missing links to peers, and send `answer` once all are up. Within a layer, the lower slot dials."""
         self._answer = answer
         self._missing = {member.peer for member in dialled} | set(within)
         dialled = [*dialled, *(member for peer, member in within.items() if peer > self.peer)]

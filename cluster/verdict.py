@@ -43,7 +43,7 @@ class Verdict(NamedTuple):
 
 
 def judged(facts: Document, attributes: Mapping[str, Any], sequence: int | None) -> Document:
-    """Evaluate the connection points' data into the result of `Admin.why`. `sequence` is None without a publisher."""
+    """Build the result of `Admin.why` from the connection points' replies. `sequence` is None without a publisher."""
     document: Document = {
         "matches": None,
         "filter": None,

@@ -1,4 +1,4 @@
-"""The coordinator decides the view, scales the cluster and replaces dead processes. In reading order:
+"""The coordinator decides cluster membership, scales the cluster and replaces dead processes. In reading order:
 
     machine            the state machine: cluster states and event dispatch
     records            the state of each slice's process

@@ -1,4 +1,4 @@
-"""Handles slices that join at startup, during scaling, as replacements, or after a coordinator restart."""
+"""Handles broker processes that join at startup, during scaling, as replacements, or after a coordinator restart."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from cluster.view import first_view
 
 
 def expected_slots(config: Config) -> tuple[Peer, ...]:
-    """Return the configured slots, ordered by layer and slot number."""
+    """Return the (layer, slot number) of every broker process that the configuration asks for, in order."""
     sizes = sizes_of(config)
     sizes["matchers"] *= sizes[COPIES]
     return tuple(Peer(layer, slot) for plural, layer in PLURALS.items() for slot in range(sizes[plural]))
 
 
 class Arrivals:
-    """Handles Join and Installed messages, and stops processes that the coordinator does not expect."""
+    """Registers broker processes as they join and connect, and stops those that the coordinator does not expect."""
 
     def __init__(
         self, shared: SharedState, config: Config, roster: Roster, steps: Steps, recoveries: Recoveries
@@ -44,7 +44,7 @@ class Arrivals:
                 )
 
     def start(self, *, cold: bool) -> None:
-        """Start the slices' processes, unless they survived a coordinator crash.
+        """Start the broker processes (slices), unless only the coordinator crashed and they are still running.
 
         With `cold`, the whole cluster was stopped, so every slice is started.
         """
@@ -59,7 +59,7 @@ class Arrivals:
             self._recoveries.replace(list(shared.records), "the cluster was stopped")
 
     def join(self, peer: Peer, join: Join) -> None:
-        """Register a joining process, or stop it if its slot expects a different incarnation."""
+        """Register a joining process, or stop it if it is not the one most recently started for its slot."""
         shared = self._shared
         record = shared.records.get(peer)
         if record is None and shared.state in (State.RESUMING, State.SERVING):
@@ -113,7 +113,7 @@ class Arrivals:
         shared.out += [Send(peer, install) for peer, _ in records]
 
     def installed(self, peer: Peer, message: Installed) -> None:
-        """Record that a slice has connected its lanes and installed the view."""
+        """Record that a broker process has installed the cluster view and connected to its peers."""
         shared = self._shared
         shared.records[peer].installed = True
         if shared.state is State.INSTALLING:
@@ -126,7 +126,7 @@ class Arrivals:
             self._steps.advance()
 
     def resume(self) -> None:
-        """Resume the work that a coordinator crash interrupted, once every slice has rejoined or is considered dead.
+        """Resume the work that a coordinator crash interrupted, once every process has rejoined or is considered dead.
 
         This includes leaving slices, which may still have messages to deliver.
         """
@@ -158,7 +158,7 @@ class Arrivals:
         self._steps.resume(peers, "the coordinator restarted")
 
     def _is_dead(self, peer: Peer, record: SliceRecord, dead_incarnations: Mapping[Peer, int]) -> bool:
-        """Return whether the slot needs a replacement process. A leaving slice that did not rejoin needs none."""
+        """Return whether a process must be replaced. One that was leaving anyway and did not rejoin need not be."""
         if record.join is None:
             return peer in self._expected
         return record.dead or record.incarnation <= dead_incarnations.get(peer, 0)

@@ -13,7 +13,7 @@ from cluster.messages import AskSeen, Peer, SeenLately, Send
 
 
 class AttributeQueries:
-    """Queries one matcher per copy, because each copy sees different publications, and merges the replies.
+    """Asks one matcher of each replica set (copy) which attributes it has seen recently, and merges the replies.
 
     If a crash loses a reply, the connection point repeats its request.
     """
@@ -25,7 +25,7 @@ class AttributeQueries:
         self._answers: dict[Peer, SeenLately] = {}
 
     def take(self, peer: Peer, message: AskSeen | SeenLately) -> None:
-        """Forward a request to the matchers, or collect a reply and respond once all replies are in."""
+        """Forward a query for recent attributes to the matchers, or collect a reply and respond after the last."""
         if isinstance(message, AskSeen):
             self._ask(peer, message)
         elif self._waiting:

@@ -1,4 +1,4 @@
-"""Keeps conditions running, and serves requests to define, remove and list them.
+"""Keeps conditions (named rules that run in the broker) running, and serves requests to define, remove or list them.
 
 Each change to the list (`definitions.py`) is persisted before it is sent to the connection points. A condition runs at
 the connection point that stores its durable session. A condition without a session starts at the connection point with
@@ -47,7 +47,7 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class AwaitedChange(NamedTuple):
-    """A request whose reply waits until all connection points have applied `version` and the condition is running."""
+    """A request to change a condition, answered once all connection points have applied list `version` and it runs."""
 
     peer: Peer
     incarnation: int
@@ -57,7 +57,7 @@ class AwaitedChange(NamedTuple):
 
 
 class ConditionKeeper:
-    """Distributes the condition list to the connection points, starts conditions and expires leases."""
+    """Sends the condition list to the connection points, starts conditions, and expires unused shared rules."""
 
     def __init__(self, shared: SharedState, config: Config, roster: Roster) -> None:
         self._shared = shared
@@ -68,7 +68,7 @@ class ConditionKeeper:
         self._distributed = shared.stored.conditions_version
         self._awaited: list[AwaitedChange] = []
         self._started_ms: dict[int, int] = {}
-        """When StartCondition was last sent, by the condition's generation."""
+        """When a connection point was last asked to start each condition, keyed by the condition's generation."""
         self._renewed_ms: dict[str, int] = {}
 
     def start(self) -> None:
@@ -206,7 +206,7 @@ class ConditionKeeper:
         return min((self._shared.records[peer].conditions_version for peer in self._connection_points()), default=0)
 
     def _answered(self, awaited: AwaitedChange) -> bool:
-        """Reply to an applied request unless its condition is still starting. Return whether the request is done."""
+        """Reply to a request to change a condition, unless it is still starting. Return whether the request is done."""
         record, request = self._shared.records.get(awaited.peer), awaited.request
         if record is None or record.incarnation != awaited.incarnation:
             return True

@@ -127,7 +127,7 @@ class DefinitionList:
         self._stored.conditions_version += 1
 
     def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
-        """Store a definition as a new generation, which discards the previous generation's state and results."""
+        """Store a new version (generation) of a condition, which discards the old one's state and results."""
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.state == "running")
         generation = self._stored.conditions_version + 1

@@ -1,4 +1,4 @@
-"""Removes slices gracefully: clients migrate first, and a process stops once it has delivered all its messages."""
+"""Removes broker processes gracefully: clients migrate first, and a process stops once its messages are delivered."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cluster.messages import CONNECTION_POINT, Drain, MoveClients, Peer, Send
 
 
 class Leavers:
-    """Asks clients to migrate, and stops the processes of slices that have left the view."""
+    """Asks clients to migrate, and stops the broker processes that have been removed from the cluster view."""
 
     def __init__(self, shared: SharedState, roster: Roster) -> None:
         self._shared = shared
@@ -71,12 +71,12 @@ class Leavers:
         record.emptied = record.emptied or record.asked == number
 
     def left(self, peer: Peer) -> None:
-        """Record that a leaving slice has delivered all its messages, and stop its process when possible."""
+        """Record that a leaving process has delivered all its messages, and stop it when possible."""
         self._shared.records[peer].left = True
         self.stop_departed()
 
     def stay(self, wanted: Collection[Peer]) -> None:
-        """Cancel the client migration of connection points that the current target keeps after all."""
+        """Cancel the client migration of connection points that were to be removed but are now `wanted` again."""
         for peer in sorted(wanted):
             record = self._shared.records.get(peer)
             if record is not None and record.moving:
@@ -95,7 +95,7 @@ class Leavers:
                 shared.out.append(Send(peer, Drain()))
 
     def stop_departed(self) -> None:
-        """Stop the slices that have left, unless a running view change or recovery may still need them."""
+        """Stop the processes that have finished leaving, unless a membership change or a recovery is in progress."""
         shared = self._shared
         if shared.transition is not None or shared.recovery is not None:
             return
@@ -107,7 +107,7 @@ class Leavers:
             self._roster.dismiss(member.peer)
 
     def remove_stopped(self) -> None:
-        """Remove leaving slices that did not rejoin after a coordinator crash."""
+        """Forget the processes that were leaving when the coordinator crashed and have not rejoined."""
         shared = self._shared
         for member in list(shared.stored.leaving):
             record = shared.records.get(member.peer)

@@ -1,4 +1,4 @@
-"""The coordinator's state machine. It decides the view and replaces dead slices, and is not on the data path.
+"""The coordinator's state machine. It decides membership and replaces dead processes, and is not on the data path.
 
     GATHERING    starts a process for each slot, and waits for each to send Join
     INSTALLING   has sent Install; waits for each slice to connect its lanes and reply Installed
@@ -138,22 +138,21 @@ class Coordinator:
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
-        """The pid and incarnation of the coordinator and its standby. The shell sets this and the next two fields."""
+        """The pid and incarnation of the coordinator and its standby. The hosting actor sets this and the next two."""
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
 
     @property
     def state(self) -> State:
-        """The cluster's lifecycle state."""
         return self._shared.state
 
     @property
     def calm(self) -> bool:
-        """Whether the cluster is serving, with no operation, view change or recovery in progress."""
+        """Whether the cluster is serving, with no scaling, membership change or crash recovery in progress."""
         return self.state is State.SERVING and not self._measures.changing
 
     def start(self) -> list[Instruction]:
-        """Return the initial instructions, which start any slices that are not already running."""
+        """Return the initial instructions, which start any broker processes that are not already running."""
         self._conditions.start()
         self._arrivals.start(cold=self._cold)
         return self._taken()
@@ -248,7 +247,7 @@ class Coordinator:
         return [Send(peer, Drain()) for peer in sorted(self._shared.records) if peer.layer == CONNECTION_POINT]
 
     def processes(self) -> list[tuple[Peer, int]]:
-        """Return each started slice with its incarnation, in data-flow order."""
+        """Return each started broker process with its incarnation (start number), in data-flow order."""
         return self._roster.processes()
 
     def ask(self, request: OperatorRequest) -> tuple[Answer, list[Instruction]]:
@@ -256,11 +255,11 @@ class Coordinator:
         return self._requests.answer(request, self.autoscaler), self._taken()
 
     def operation(self, number: int) -> Operation | None:
-        """Return the operation with this number, or None if it is not in the history."""
+        """Return the scaling operation with this number, or None if it is not in the history."""
         return self._operations.find(number)
 
     def status(self) -> dict[str, object]:
-        """Return the cluster's status as a JSON document with one row per slice."""
+        """Return the cluster's status as a JSON document with one row per broker process."""
         return self._status.document(self.process, self.metrics_address) | {"users": self._users.state()}
 
     def observed(self) -> Observed:
@@ -272,9 +271,9 @@ class Coordinator:
         return self._measures.gauges()
 
     def histograms(self) -> dict[str, list[int]]:
-        """Return the coordinator's histograms, keyed as in a Report."""
+        """Return the state of each of the coordinator's histograms, by metric key."""
         return self._measures.histograms()
 
     def endpoints(self) -> dict[Peer, str]:
-        """Return the metrics address of each slice that serves metrics."""
+        """Return the metrics address of each broker process that serves metrics."""
         return self._measures.endpoints()

@@ -38,7 +38,7 @@ class ClusterMeasures:
 
     @property
     def changing(self) -> bool:
-        """Whether an operation, view change or recovery is in progress."""
+        """Whether a scaling operation, a membership change or a crash recovery is in progress."""
         shared = self._shared
         return self._operations.running or shared.transition is not None or shared.recovery is not None
 
@@ -65,10 +65,10 @@ class ClusterMeasures:
         return found
 
     def histograms(self) -> dict[str, list[int]]:
-        """Return the coordinator's histograms, keyed as in a Report."""
+        """Return the state of each of the coordinator's histograms, by metric key."""
         return {key: histogram.state for key, histogram in self._shared.ledger.histograms.items()}
 
     def endpoints(self) -> dict[Peer, str]:
-        """Return the metrics address of each live slice that serves metrics."""
+        """Return the metrics address of each live broker process that serves metrics."""
         joins = {peer: record.join for peer, record in sorted(self._shared.records.items()) if not record.dead}
         return {peer: join.metrics_address for peer, join in joins.items() if join is not None and join.metrics_address}

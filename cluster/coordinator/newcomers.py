@@ -1,4 +1,4 @@
-"""Starts the slices for a future view. Other slices learn of them only after they have joined and loaded."""
+"""Starts the broker processes that scaling adds. The others learn of them only after they have joined and loaded."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cluster.messages import Peer, Send
 
 
 class Newcomers:
-    """Starts new slices, and tracks when they are ready to enter the view."""
+    """Starts new broker processes (slices), and tracks when they are ready to become cluster members."""
 
     def __init__(self, shared: SharedState, roster: Roster) -> None:
         self._shared = shared
@@ -18,7 +18,7 @@ class Newcomers:
         self.deadline_ms: int | None = None
 
     def ready(self, newcomers: Sequence[Peer]) -> bool:
-        """Start any of these slices that are not running, and return whether all have installed the current view."""
+        """Start any of these processes that are not running, and return whether all have installed the cluster view."""
         shared = self._shared
         if not shared.leaving.isdisjoint(newcomers):
             return False  # the slot's previous process has not stopped yet
@@ -34,17 +34,17 @@ class Newcomers:
         return all(shared.records[peer].installed for peer in newcomers)
 
     def extend_deadline(self) -> None:
-        """Restart the start timeout of the pending slices."""
+        """Restart the timeout for the new processes that are still starting."""
         if self.deadline_ms is not None:
             self.deadline_ms = self._shared.now_ms + self._shared.settings.start_timeout_ms
 
     def dismiss_unwanted(self, wanted: Set[Peer], present: Set[Peer]) -> None:
-        """Stop processes that were started for an earlier target and are no longer needed."""
+        """Stop processes that were started for an earlier scaling request and are no longer needed."""
         for peer in sorted(self._shared.records.keys() - wanted - present - self._shared.leaving):
             self._roster.dismiss(peer)
 
     def overdue(self) -> list[Peer]:
-        """Return the slices that missed the start deadline, and clear the deadline if it has passed."""
+        """Return the new processes that missed the start deadline, and clear the deadline if it has passed."""
         if self.deadline_ms is None or self._shared.now_ms <= self.deadline_ms:
             return []
         self.deadline_ms = None

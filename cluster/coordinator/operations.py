@@ -13,7 +13,7 @@ HISTORY = 100
 
 
 class Operations:
-    """The current operation and the last HISTORY operations, oldest first.
+    """The current scaling operation and the last HISTORY ones, oldest first.
 
     A running operation continues after a coordinator crash. Without one, the target is reset to the current view.
     """
@@ -30,11 +30,11 @@ class Operations:
 
     @property
     def running(self) -> bool:
-        """Whether an operation is in progress."""
+        """Whether a scaling operation is in progress."""
         return self.present is not None and self.present.state == "running"
 
     def begin(self, wanted: Target, strategy: str, minimum: int) -> Operation:
-        """Start an operation that must move at least `minimum` key groups. A running operation ends as `merged`."""
+        """Start a scaling operation, superseding any running one. `minimum` is the fewest key groups it must move."""
         shared = self._shared
         stored = shared.stored
         stored.operation += 1
@@ -49,7 +49,7 @@ class Operations:
         return operation
 
     def end(self, state: str, reason: str | None = None) -> None:
-        """End the running operation, if any, as `done`, `aborted` or `merged`."""
+        """End the running scaling operation, if any, as `done`, `aborted` or `merged` (superseded by the next)."""
         operation = self.present
         if operation is None or operation.state != "running":
             return
@@ -60,11 +60,11 @@ class Operations:
         self._shared.persist(operation)
 
     def attach_transition(self) -> None:
-        """Attribute the current view change to the current operation."""
+        """Note that the membership change now starting is a step of the current scaling operation."""
         self._of_step = self.present
 
     def account(self, transition: Transition, *, committed: bool) -> bool:
-        """Record a view change in its operation's history, and return whether it belongs to an operation.
+        """Record a membership change as a step of its scaling operation, and return whether it belongs to one.
 
         Called when the view change commits, and again when it ends.
         """
@@ -91,7 +91,7 @@ class Operations:
         return True
 
     def find(self, number: int) -> Operation | None:
-        """Return the operation with this number, or None if it is not in the history."""
+        """Return the scaling operation with this number, or None if it is not in the history."""
         return next((one for one in reversed(self.history) if one.number == number), None)
 
     def shown(self, operation: Operation) -> Operation:

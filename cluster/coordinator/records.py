@@ -1,4 +1,4 @@
-"""The cluster's lifecycle states, and the coordinator's record of each slice."""
+"""The cluster's lifecycle states, and the coordinator's record of each broker process (slice)."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ class State(Enum):
 
 @dataclass(slots=True)
 class SliceRecord:
-    """The coordinator's record of the process in one slot."""
+    """The coordinator's record of one broker process (slice)."""
 
     incarnation: int
     heard_ms: int
-    """When the last message arrived; initially, when the process was requested."""
+    """When the last message from this process arrived; initially, when its start was requested."""
     join: Join | None = None
     connected: bool = True
     view_sent: bool = False
     installed: bool = False
     asked: int = 0
-    """The number of the active MoveClients request, or 0 if the slice's clients need not migrate."""
+    """The number of the pending request to migrate this connection point's clients away, or 0 if there is none."""
     moved: bool = False
     """Whether a migrated client is waiting for notifications still in flight to this connection point."""
     emptied: bool = False
-    """Whether the last client has left since the MoveClients request."""
+    """Whether this connection point's last client has left since it was asked to migrate its clients."""
     left: bool = False
-    """Whether the slice has delivered all its messages and can be stopped."""
+    """Whether this leaving process has delivered all its messages and can be stopped."""
     dead: bool = False
-    """Whether the slice died while the coordinator was resuming, and still needs a replacement."""
+    """Whether the process died while a restarted coordinator was resuming, and still needs a replacement."""
     accepts_clients: bool = False
     users_sent: int = 0
     users_version: int = 0
-    """The user list version that the slice has applied; `users_sent` is the latest version sent to it."""
+    """The user list version that this connection point has applied; `users_sent` is the latest sent to it."""
     conditions_sent: int = 0
     conditions_version: int = 0
     counters: dict[str, int] = field(default_factory=dict)
@@ -51,10 +51,10 @@ class SliceRecord:
 
     @property
     def moving(self) -> bool:
-        """Whether the slice's clients have been asked to migrate to other connection points."""
+        """Whether this connection point's clients have been asked to migrate to other connection points."""
         return self.asked > 0
 
     def member(self, peer: Peer) -> Member:
-        """Return the slice's entry for a view."""
+        """Return this process's identity and address, as listed in a cluster view."""
         assert self.join is not None, f"{peer} has not joined"
         return Member(peer.layer, peer.slot, self.join.incarnation, self.join.host, self.join.port)

@@ -1,4 +1,4 @@
-"""Replaces dead processes and installs a view with the replacements. `recovery.py` describes the phases.
+"""Replaces dead processes and announces the new membership to the cluster. `recovery.py` describes the phases.
 
 A dead matcher fails over if another copy holds all its key groups intact. The matcher is removed from the view, the
 recovery ends without starting a process or rebuilding an index, and `repairs.py` restores the grid afterwards.
@@ -27,7 +27,7 @@ RECOVERIES_SHOWN = 20
 
 
 class Recoveries:
-    """Runs recoveries, and keeps a summary of the latest ones for the status.
+    """Runs crash recoveries, and keeps a summary of the latest ones for the cluster status.
 
     After a cold start, also scales the cluster if the configured sizes have changed.
     """
@@ -56,11 +56,11 @@ class Recoveries:
         self._configured = sizes_of(config)
 
     def dead_incarnations(self) -> dict[Peer, int]:
-        """Return the last dead incarnation of each slice in the persisted recovery."""
+        """Return the incarnation (start number) of each dead process that the persisted recovery is replacing."""
         return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.stored.replaced}
 
     def replace(self, dead: Sequence[Peer], reason: str) -> None:
-        """Kill these slices' processes and start replacements. A running recovery restarts and includes them."""
+        """Kill these processes and start replacements. A running recovery restarts and includes them."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None:
@@ -83,7 +83,7 @@ class Recoveries:
         self.connect()
 
     def _fail_over(self, dead: Sequence[Peer], recovery: Recovery) -> None:
-        """Remove the dead matchers that another copy can replace from the view, and mark them as leaving.
+        """Remove from the cluster view the dead matchers whose subscriptions a replica also holds; mark them leaving.
 
         The epoch stays unchanged until `connect` assigns a new one and sends the view to the slices.
         """
@@ -101,7 +101,7 @@ class Recoveries:
         shared.stored.repair = shared.stored.repair or shared.stored.target.shape
 
     def _kill(self, peer: Peer) -> None:
-        """Kill the slice's process, and make the other slices close their lanes to it."""
+        """Kill a broker process, and make the others close their links to it."""
         shared = self._shared
         record = shared.records[peer]
         shared.out += self._queries.lost(peer)
@@ -119,7 +119,7 @@ class Recoveries:
         record.join = None
 
     def connect(self) -> None:
-        """Send the view with the replacements to all slices, once every member has joined."""
+        """Send the cluster view that includes the replacements to all processes, once every member has joined."""
         shared = self._shared
         recovery, before = shared.recovery, shared.in_force
         assert recovery is not None, "nothing to recover from"
@@ -136,7 +136,7 @@ class Recoveries:
         shared.out += recovery.connect(view, [*peers, *leavers])
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> None:
-        """Record a slice's reply to the recovery, if one is running, and advance the phase after the last reply."""
+        """Record a process's reply to the running recovery, if any, and advance the phase after the last reply."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None:
@@ -177,7 +177,7 @@ class Recoveries:
         self._repairs.advance()
 
     def watch(self) -> None:
-        """Stop replacements whose start has timed out, and retry the starts whose backoff has elapsed."""
+        """Stop replacement processes whose start has timed out, and retry the starts whose backoff has elapsed."""
         shared = self._shared
         recovery = shared.recovery
         if recovery is None or shared.state is not State.SERVING:

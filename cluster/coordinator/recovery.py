@@ -35,13 +35,13 @@ class RecoveryPhase(Enum):
 
 @dataclass(slots=True)
 class Recovery:
-    """The state of one recovery, from the first death until Resume is sent."""
+    """The state of one crash recovery, from the first process death until client traffic resumes."""
 
     now_ms: int
     replaced: dict[Peer, int] = field(default_factory=dict)
-    """The last dead incarnation of each slice to replace."""
+    """For each slot that needs a new process, the incarnation (start number) of the last one that died there."""
     writes: bool = False
-    """Whether exit points write matched output. They scan it only after all stop writing, to avoid duplicates."""
+    """Whether exit points write matched publications to disk, and so must rescan those files to avoid duplicates."""
     phase: RecoveryPhase = RecoveryPhase.STARTING
     view: View | None = None
     waiting: set[Peer] = field(default_factory=set)
@@ -56,17 +56,17 @@ class Recovery:
         self.started_ms = self.times.since_ms = self.now_ms
 
     def begin(self, now_ms: int) -> None:
-        """Set the start time of a recovery that began before the coordinator's first Tick."""
+        """Set the start time of a recovery that began before the coordinator's first clock tick."""
         self.now_ms = self.started_ms = self.times.since_ms = now_ms
 
     def died(self, peers: Mapping[Peer, int]) -> None:
-        """Add these dead slices, given with their incarnations, and restart the recovery."""
+        """Add these dead processes, given with their incarnations (start numbers), and restart the recovery."""
         self.replaced.update(peers)
         self._enter(RecoveryPhase.STARTING, ())
         self.view = None
 
     def failed(self, peer: Peer, reason: str) -> None:
-        """Schedule a retry for a slice that failed to start, unless one is already scheduled."""
+        """Schedule a retry for a process that failed to start, unless one is already scheduled."""
         if peer in self.retries:
             return
         wait = min(self._waits.get(peer, RETRY_MS // 2) * 2, RETRY_MS_MAX)
@@ -75,14 +75,14 @@ class Recovery:
         self.troubles[peer] = f"{reason}; retrying in {wait} ms"
 
     def due(self) -> list[Peer]:
-        """Remove and return the slices whose retry is due."""
+        """Return the processes whose failed start is due for a retry, and unschedule them."""
         due = sorted(peer for peer, at in self.retries.items() if at <= self.now_ms)
         for peer in due:
             del self.retries[peer]
         return due
 
     def connect(self, view: View, recipients: Iterable[Peer]) -> list[Instruction]:
-        """Enter CONNECTING, and send Recover to the given slices. The view must already be persisted."""
+        """Start the CONNECTING phase: send the new cluster view, which must already be persisted, to `recipients`."""
         self.view = view
         recipients = list(recipients)
         self.troubles.clear()
@@ -91,7 +91,7 @@ class Recovery:
         return [Send(peer, message) for peer in sorted(recipients)]
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> bool:
-        """Record a slice's reply, and return whether it completes the phase."""
+        """Record a process's reply, and return whether it was the last one that this phase was waiting for."""
         expected = {RecoveryPhase.CONNECTING: Installed, RecoveryPhase.REBUILDING: Rebuilt}.get(self.phase)
         if self.view is None or expected is None or not isinstance(message, expected):
             return False
@@ -101,7 +101,7 @@ class Recovery:
         return not self.waiting
 
     def rebuild(self) -> list[Instruction]:
-        """Enter REBUILDING, after all slices have installed the view."""
+        """Start the REBUILDING phase: ask connection points and writing exit points to restore the lost state."""
         assert self.view is not None, "nothing to rebuild for"
         writers = self.view.peers(EXIT_POINT) if self.writes else ()
         asked = (*self.view.peers(CONNECTION_POINT), *writers)
@@ -113,7 +113,7 @@ class Recovery:
         self._enter(RecoveryPhase.STARTING, ())
 
     def names(self) -> list[tuple[str, int]]:
-        """Return the layer and slot of each dead slice."""
+        """Return the layer and slot of each dead process."""
         return [(peer.layer, peer.slot) for peer in sorted(self.replaced)]
 
     def _enter(self, phase: RecoveryPhase, waiting: Iterable[Peer]) -> None:

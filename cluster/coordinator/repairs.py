@@ -1,4 +1,4 @@
-"""Restores the matcher grid after a failover has removed a dead matcher from the view.
+"""Restores the number of matcher replicas after a failover has removed a dead matcher from the cluster.
 
 A repair is an ordinary scaling operation: a new matcher is filled from a surviving copy while traffic flows. An aborted
 repair is retried with exponential backoff.
@@ -17,7 +17,7 @@ from cluster.coordinator.target import COPIES, TargetError
 
 
 class Repairs:
-    """Starts scaling operations until the matcher grid has the shape in `StoredState.repair`."""
+    """Starts scaling operations until the matchers have the partitions and replicas they had before a failover."""
 
     def __init__(self, shared: SharedState, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
@@ -27,7 +27,7 @@ class Repairs:
         self._next_try_ms = 0
 
     def advance(self) -> None:
-        """Start a repair if one is due and nothing else is changing the view."""
+        """Start replacing the matchers lost in a failover, if that is due and no scaling or recovery is running."""
         shared = self._shared
         if shared.stored.repair is None or shared.state is not State.SERVING:
             return

@@ -1,4 +1,4 @@
-"""Starts and stops the slices' processes, and notifies the other slices when one ends."""
+"""Starts and stops the broker processes (slices), and notifies the others when one ends."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from cluster.messages import (
 
 
 class Roster:
-    """Emits process instructions for the shell, and keeps one entry per started slice in `SharedState.records`."""
+    """Emits the instructions that start and stop broker processes, and lists the processes in `SharedState.records`."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
 
     def spawn(self, peers: Sequence[Peer]) -> None:
-        """Start processes for these slices. Incarnation numbers are persisted first, so that none is reused."""
+        """Start these broker processes. Their incarnation numbers are persisted first, so that none is reused."""
         shared = self._shared
         for peer in peers:
             shared.stored.incarnation += 1
@@ -39,14 +39,14 @@ class Roster:
             shared.out.append(Spawn(peer, shared.records[peer].incarnation, address))
 
     def disconnect(self, member: Member) -> None:
-        """Make all other slices close their lanes to this incarnation."""
+        """Make the coordinator and all other processes close their links to this process."""
         for other, record in sorted(self._shared.records.items()):
             if other != member.peer and record.join is not None:
                 self._shared.out.append(Send(other, Gone(member)))
         self._shared.out.append(Disconnect(member))
 
     def dismiss(self, peer: Peer) -> None:
-        """Stop the process of a slice that is not in the view."""
+        """Stop a broker process that is not a member of the cluster view."""
         record = self._shared.records.pop(peer)
         if peer.layer == CONNECTION_POINT:
             self._shared.sessions.gone(peer.slot)
@@ -81,7 +81,7 @@ class Roster:
             self._shared.out.append(Send(peer, Definitions(record.conditions_sent, list(stored.conditions.values()))))
 
     def processes(self) -> list[tuple[Peer, int]]:
-        """Return each started slice with its incarnation, in data-flow order."""
+        """Return each started broker process with its incarnation (start number), in data-flow order."""
         order = {layer: place for place, layer in enumerate(DATA_LAYERS)}
         known = sorted(self._shared.records, key=lambda peer: (order[peer.layer], peer.slot))
         return [(peer, self._shared.records[peer].incarnation) for peer in known]

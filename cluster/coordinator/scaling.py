@@ -27,7 +27,7 @@ def _names_matchers(request: dict[str, Any]) -> bool:
 
 
 def _serving_only(target: Target, view: View) -> Target:
-    """Return the target restricted to the matchers in the view's serving copies."""
+    """Return the scaling target with only the matchers that already serve traffic, omitting replicas being filled."""
     grid = view.serving_matchers
     return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 
@@ -42,7 +42,7 @@ class ScaleRequests:
         self._steps = steps
 
     def scale(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Start an operation, and return its number and target slots."""
+        """Start a scaling operation, and return its number and the slots that each layer will have."""
         wanted, strategy = self._target(arguments)
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
@@ -94,7 +94,7 @@ class ScaleRequests:
         }
 
     def abort(self) -> dict[str, Any]:
-        """Abort the running operation, or cancel a repair that is waiting to be retried."""
+        """Abort the running scaling operation, or cancel the pending retry of replacing a failed matcher."""
         stored = self._shared.stored
         if stored.repair is not None and not self._operations.running:
             self._operations.begin(stored.target, stored.strategy, 0)  # records the cancellation in the history
@@ -140,7 +140,7 @@ class ScaleRequests:
         return wanted, strategy
 
     def _taken_slots(self) -> set[Peer]:
-        """Return the slots that new slices cannot use, because their processes are about to stop."""
+        """Return the slots that new processes cannot use, because their current processes are about to stop."""
         shared = self._shared
         view = shared.in_force if shared.transition is None else shared.transition.after
         return shared.records.keys() - {member.peer for member in view.members}

@@ -34,7 +34,7 @@ from cluster.messages import (
 
 
 class SessionRegistry:
-    """The open sessions and the homes of durable sessions. A client id may have two while the older one closes."""
+    """Records at which connection point each client is logged in, and which one stores its durable session."""
 
     def __init__(self) -> None:
         self._open: dict[str, dict[int, int]] = {}  # client id -> client number -> instance, newest last
@@ -53,7 +53,7 @@ class SessionRegistry:
         return {client: client_id for client_id, clients in self._open.items() for client in clients}
 
     def close_all(self, slot: int) -> None:
-        """Close the sessions of a dead connection point. Its slot remains the home of its durable sessions."""
+        """Log out the clients of a dead connection point. Its durable sessions stay assigned to its slot."""
         for client_id, sessions in list(self._open.items()):
             for client in [client for client in sessions if slot_of(client) == slot]:
                 self._closed(client_id, client)
@@ -66,7 +66,7 @@ class SessionRegistry:
         self._listed.discard(slot)
 
     def homes(self, slot: int) -> int:
-        """Return the number of durable sessions whose home is this connection point."""
+        """Return the number of durable sessions that this connection point owns."""
         return sum(homes[-1] == slot for homes in self._homes.values())
 
     @property
@@ -75,7 +75,7 @@ class SessionRegistry:
         return len(self._homes)
 
     def home(self, slot: int, query: FindHome, slots: Iterable[int]) -> int:
-        """Return the home slot of a client's durable session, assigning the requesting `slot` if there is none.
+        """Return the connection point that owns a client's durable session. If none does, the asking `slot` gets it.
 
         Returns -1 if the home is unknown because one of `slots` has not listed its sessions yet.
         """
@@ -88,7 +88,7 @@ class SessionRegistry:
         return self._listed.issuperset(slots)
 
     def kept_at(self, client_id: str) -> list[int]:
-        """Return the slots that store the client's durable session: none, one, or two during a handover."""
+        """Return the connection points that store the client's durable session: none, one, or two while it moves."""
         return list(self._homes.get(client_id, ()))
 
     def _not_at(self, client_id: str, slot: int) -> None:

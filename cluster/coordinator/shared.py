@@ -14,7 +14,7 @@ from cluster.view import View, view_of
 
 
 class SharedState:
-    """The current view, the slices, and any view change or recovery in progress (never both)."""
+    """The coordinator's shared state: cluster view, processes, and a running view change or recovery (never both)."""
 
     def __init__(self, config: Config, stored: StoredState) -> None:
         self.settings = config.transitions
@@ -30,35 +30,35 @@ class SharedState:
         self.users_failed = ""
         """The error from reading the users file, or ""."""
         self.now_ms = 0
-        """The time of the last Tick; 0 before the first."""
+        """The time of the last clock tick; 0 before the first."""
         self.out: list[Instruction] = []
-        """The instructions to return to the shell after the current event."""
+        """The instructions that the hosting actor will execute after the current event."""
 
     @property
     def in_force(self) -> View:
-        """The current view, which must exist."""
+        """The current cluster view. Must not be read before the first view has been decided."""
         assert self.view is not None, "no view is agreed upon yet"
         return self.view
 
     def in_view(self, peer: Peer) -> bool:
-        """Return whether a slice is in the current view, or is still leaving an earlier one."""
+        """Return whether a process is in the current cluster view, or was removed but has not stopped yet."""
         return self.in_force.member(peer) is not None or peer in self.leaving
 
     @property
     def leaving(self) -> set[Peer]:
-        """The slices of earlier views whose processes have not stopped yet."""
+        """The processes that were removed from the cluster view but have not stopped yet."""
         return {member.peer for member in self.stored.leaving}
 
     def lost(self, record: SliceRecord) -> bool:
-        """Return whether a slice has joined but is currently unreachable."""
+        """Return whether a broker process has joined but is currently unreachable."""
         return record.join is not None and (not record.connected or self.silent(record))
 
     def silent(self, record: SliceRecord) -> bool:
-        """Return whether a slice has been silent for long enough to be considered dead."""
+        """Return whether a broker process has been silent for long enough to be considered dead."""
         return self.now_ms - record.heard_ms > self.lost_ms
 
     def persist(self, operation: Operation | None = None) -> None:
-        """Persist the state, and optionally an operation, before any later instruction is executed."""
+        """Persist the coordinator's state, and optionally a scaling operation, before any later instruction runs."""
         entry = None if operation is None else (operation.number, encode_operation(operation))
         if self.out and isinstance(self.out[-1], Persist):
             # Merge consecutive writes to save a disk sync. One write can hold only one operation.

@@ -29,7 +29,7 @@ class StatusDocument:
         self._recoveries = recoveries
 
     def document(self, process: Mapping[str, int] | None, metrics_address: str) -> dict[str, object]:
-        """Return the status, with one row per slice. The arguments describe the coordinator's own process."""
+        """Return the cluster status, with one row per process. The arguments describe the coordinator's own process."""
         shared = self._shared
         pairs = {
             peer: (record.measured_before, record.measured)

@@ -1,4 +1,4 @@
-"""Runs view changes one at a time until the cluster reaches its target. Each is planned only when it starts."""
+"""Scales the cluster in steps, each one membership (view) change. A step is planned only when it starts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from cluster.view.assignment import arrange
 
 
 class Steps:
-    """Starts, advances and aborts view changes. A commit decision is persisted before it is sent."""
+    """Starts, advances and aborts changes of the cluster view. A commit decision is persisted before it is sent."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Steps:
         self._due = False
 
     def advance(self) -> None:
-        """Start the next step towards the target, unless a step is running or a prerequisite is missing."""
+        """Start the next step of the scaling operation, unless a step is running or a prerequisite is missing."""
         shared = self._shared
         if shared.state is not State.SERVING or shared.view is None:
             return
@@ -65,7 +65,7 @@ class Steps:
             self._begin(view)
 
     def _next_view(self, newcomers: Sequence[Peer], leavers: Sequence[Peer], owners: bytes) -> View | None:
-        """Return the next view, or None while clients must first migrate from leaving connection points."""
+        """Return the next cluster view, or None while clients must first migrate from leaving connection points."""
         shared = self._shared
         before = shared.in_force
         full = self._leavers.full(leavers)
@@ -114,12 +114,12 @@ class Steps:
         return self._shared.stored.epoch > self._shared.in_force.epoch
 
     def abandon(self, reason: str) -> None:
-        """Abort the operation whose view change was uncommitted when the coordinator crashed."""
+        """Abort the scaling operation whose current step was uncommitted when the coordinator crashed."""
         self._operations.attach_transition()
         self.keep_current_slots(reason)
 
     def answered(self, peer: Peer, message: Any) -> None:
-        """Record a slice's reply to the view change, if one is running, and advance the phase after the last reply."""
+        """Record a process's reply to the running view change, if any, and advance the phase after the last reply."""
         shared = self._shared
         transition = shared.transition
         if transition is None:
@@ -149,7 +149,7 @@ class Steps:
                 pass
 
     def _decide(self, transition: Transition) -> None:
-        """Commit the new view. From this point the view change completes despite any failure."""
+        """Commit the new cluster view. From this point the change completes despite any failure."""
         shared = self._shared
         members = {member.peer for member in transition.after.members}
         leavers = [member for member in transition.before.members if member.peer not in members]
@@ -165,7 +165,7 @@ class Steps:
         )
 
     def _over(self, transition: Transition) -> None:
-        """End the view change, and start the next one: immediately, or on the next Tick to let the queues drain."""
+        """End the cluster view change, and start the next: at once, or on the next clock tick to let queues drain."""
         shared = self._shared
         shared.transition = None
         committed = transition.phase is TransitionPhase.COMMITTED
@@ -181,7 +181,7 @@ class Steps:
             self.advance()
 
     def _enter(self, transition: Transition, *, committed: bool) -> None:
-        """Record the view change in the history and metrics, unless it merely completed one after a crash."""
+        """Record a view change in the history and metrics, unless it only repeats a commit after a crash."""
         if transition.before is transition.after:
             return
         self._operations.account(transition, committed=committed)
@@ -189,14 +189,14 @@ class Steps:
         self._shared.ledger.transition(transition.times.spent_ms, *moved, committed=committed, over=transition.over)
 
     def failed(self, peer: Peer, message: Failed) -> None:
-        """Abort the view change because a slice has reported a failure."""
+        """Abort the cluster view change because a broker process has reported a failure."""
         transition = self._shared.transition
         reason = None if transition is None else transition.failed(peer, message)
         if reason is not None:
             self.abort(reason)
 
     def abort(self, reason: str) -> None:
-        """Abort the operation and any uncommitted view change, and stop the slices that were started for it."""
+        """Abort the scaling operation and any uncommitted step, and stop the processes that were started for it."""
         shared = self._shared
         self._operations.end("aborted", reason)
         transition = shared.transition
@@ -210,7 +210,7 @@ class Steps:
             self._over(transition)
 
     def keep_current_slots(self, reason: str) -> None:
-        """Abort the operation and make the current slots the target. A committed view change still completes."""
+        """Abort the scaling operation and keep the cluster at its current size. A committed step still completes."""
         self._operations.end("aborted", reason)
         self._stay()
 
@@ -223,7 +223,7 @@ class Steps:
         shared.persist()
 
     def interrupt(self, reason: str) -> None:
-        """End the view change because slices have died and a recovery supersedes it.
+        """End the cluster view change, because processes have died and crash recovery takes precedence.
 
         An uncommitted view change is aborted together with its operation. Slices not yet in the view are stopped, and
         restarted after the recovery if they are still needed.
@@ -237,7 +237,7 @@ class Steps:
             self._enter(transition, committed=transition.decided)
 
     def watch(self) -> None:
-        """Abort an operation that depends on a lost slice, or whose view change has timed out."""
+        """Abort a scaling operation that depends on an unreachable process, or whose current step has timed out."""
         shared = self._shared
         transition = shared.transition
         if transition is None:
@@ -259,7 +259,7 @@ class Steps:
                 self.abort(f"no answer within {limit_ms} ms from {waits}")
 
     def start_deferred(self) -> None:
-        """Start the view change that was deferred to this Tick, if any."""
+        """Start the scaling step that was deferred to this clock tick, if any."""
         if self._due:
             self._due = False
             self.advance()

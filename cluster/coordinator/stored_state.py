@@ -13,48 +13,48 @@ class StoredState(msgspec.Struct, array_like=True):
     """The persisted state from which the coordinator resumes after a crash."""
 
     epoch: int = 0
-    """The highest epoch issued, including those of aborted view changes."""
+    """The highest view number (epoch) issued, including those of aborted view changes."""
     view: Install | None = None
     wanted: Slots = {}
-    """The target slots; equal to the view's slots when no operation is running."""
+    """The slots that each layer should have after scaling; the current ones when no scaling is running."""
     strategy: str = "waves"
     operation: int = 0
-    """The number of the latest operation."""
+    """The number of the latest scaling operation."""
     incarnation: int = 0
-    """The highest incarnation number issued."""
+    """The highest incarnation number issued. Each process start gets a new one."""
     leaving: list[Member] = []
-    """Members of earlier views whose processes have not stopped yet."""
+    """The processes that were removed from the cluster view but have not stopped yet."""
     replaced: list[tuple[str, int, int]] = []
-    """(layer, slot, incarnation) of each slice that the current recovery replaces."""
+    """(layer, slot, incarnation) of each dead process that the current recovery replaces."""
     configured: dict[str, int] = {}
     """The layer sizes in the configuration at the last cluster start."""
     asked: int = 0
-    """The number of the latest MoveClients request."""
+    """The number of the latest request that a connection point migrate its clients away."""
     client_addresses: dict[int, str] = {}
-    """`host:port[ mqtt_host:port]` by connection point slot, reused by replacements. Cleared on a cold start."""
+    """Each connection point's `host:port[ mqtt_host:port]`, reused by its replacement. Cleared on a cold start."""
     users: Users | None = Users(0, b"")
-    """Version 0 disables authentication. None refuses all clients until `kittiwake up` supplies the user list."""
+    """The user list. Version 0 disables authentication. None refuses clients until `kittiwake up` supplies a list."""
     users_version: int = 0
     conditions: dict[str, Definition] = {}
     conditions_version: int = 0
     grid: Grid = []
-    """The target matcher slots by copy; empty for a single copy."""
+    """The matcher slots that each replica set (copy) should have after scaling; empty if there is only one set."""
     repair: tuple[int, int] | None = None
-    """The (partitions, copies) to restore after a failover, if a repair is pending."""
+    """The numbers of matcher partitions and replicas to restore after a failover; None if none are missing."""
 
     @property
     def target(self) -> Target:
-        """The current scaling target."""
+        """The slots that the cluster should have when scaling ends."""
         return Target(self.wanted, self.grid or [self.wanted[MATCHER]])
 
     def want(self, target: Target) -> None:
-        """Set the scaling target."""
+        """Set the slots that the cluster should have when scaling ends."""
         self.wanted = target.slots
         self.grid = target.grid if len(target.grid) > 1 else []
 
 
 class Step(msgspec.Struct):
-    """The history entry for one view change of an operation."""
+    """The history entry for one step (view change) of a scaling operation."""
 
     epoch: int
     groups: int
@@ -71,7 +71,7 @@ class Operation(msgspec.Struct):
     wanted: Slots
     strategy: str
     groups_minimum: int
-    """The minimum number of key groups that must move to reach the target."""
+    """The fewest key groups (hash buckets of subscriptions) that this operation must move between matchers."""
     started_ms: int
     state: str = "running"
     """`running`, `done`, `aborted` (committed steps remain), or `merged` into a later operation."""
@@ -82,7 +82,7 @@ class Operation(msgspec.Struct):
     duration_ms: int = 0
     steps: list[Step] = []
     former: Slots = {}
-    """The slots when the operation started."""
+    """The slots of each layer when the scaling operation started."""
     copies: int = 1
     former_copies: int = 1
 

@@ -1,4 +1,4 @@
-"""Computes the scaling target (the desired slots) and the next view towards it.
+"""Computes the scaling target (the processes that each layer should have), and the next cluster view towards it.
 
 The `waves` strategy moves only some key groups per view, so a target may take several views. The first view adds all
 new slices, the following views only reassign key groups, and the last view removes the leaving slices.
@@ -30,7 +30,7 @@ PLURALS = {
     "exit_points": "exit_point",
 }
 COPIES = "matcher_copies"
-"""The key for the number of matcher copies, in requests and in the configuration."""
+"""The key for the number of replicas (copies) of the matcher layer, in requests and in the configuration."""
 
 
 class TargetError(KittiwakeError):
@@ -38,20 +38,20 @@ class TargetError(KittiwakeError):
 
 
 class Target(NamedTuple):
-    """The slots that a scaling operation should end with."""
+    """The process slots that each layer should have when a scaling operation ends."""
 
     slots: Slots
     grid: Grid
-    """The matcher slots, by copy."""
+    """The matcher slots of each replica set (copy)."""
 
     @property
     def shape(self) -> tuple[int, int]:
-        """The number of partitions and the number of copies."""
+        """The number of matcher partitions, and the number of replicas (copies) of each."""
         return len(self.grid[0]), len(self.grid)
 
 
 def slots_of(view: View) -> Slots:
-    """Return the view's slots by layer."""
+    """Return the slot numbers of each layer's processes in a cluster view."""
     return {layer: list(view.slots(layer)) for layer in DATA_LAYERS}
 
 
@@ -71,7 +71,7 @@ def target_of(view: View) -> Target:
 def wanted_target(
     present: Target, counts: Mapping[str, object], replaced: Sequence[Sequence[object]], taken: Collection[Peer]
 ) -> Target:
-    """Return the target for a `scale` request. Raises TargetError if the request is invalid.
+    """Return the process slots that a `scale` request asks for. Raises TargetError if the request is invalid.
 
     Growing a layer uses its lowest free slots, and shrinking removes its highest slots.
 
@@ -136,7 +136,7 @@ def next_view(
     full: Collection[int],
     groups: int,
 ) -> View | None:
-    """Return the next view towards the target, or None if nothing can change now.
+    """Return the next cluster view on the way to the scaling target, or None if nothing can change now.
 
     Args:
         owners: The final assignment of key groups.
@@ -158,7 +158,7 @@ def next_view(
 
 
 def _spread(before: Column, after: Column) -> list[int]:
-    """Return the key groups that change owner, ordered so that any prefix loads all sources and targets evenly."""
+    """Return the key groups that change matcher, ordered so that any prefix loads senders and receivers evenly."""
     differs = before != after
     groups = np.flatnonzero(differs.any(axis=0))
     copies = differs.argmax(axis=0)[groups]

@@ -1,4 +1,4 @@
-"""The phases of a view change, which is a two-phase commit.
+"""The phases of a view change: the two-phase commit that changes the cluster's members or subscription owners.
 
     PREPARING    send Prepare to all slices, and wait for Prepared
     COPYING      send Begin to access points and exit points, and wait for Ready from matchers and exit points
@@ -63,12 +63,12 @@ ANSWERS: dict[TransitionPhase, type[Message]] = {
 
 @dataclass(slots=True)
 class Transition:
-    """The state of the change from view `before` to view `after`."""
+    """The coordinator's state for one change of the cluster view, from `before` to `after`."""
 
     before: View
     after: View
     peers: tuple[Peer, ...]
-    """The slices of both views, plus any others that must learn the outcome."""
+    """The processes of the old and the new cluster view, plus any others that must learn the outcome."""
     park: bool
     """Whether access points buffer traffic until the commit (the `stop_swap` strategy)."""
     now_ms: int
@@ -85,12 +85,12 @@ class Transition:
 
     @property
     def epoch(self) -> int:
-        """The epoch of the new view."""
+        """The number (epoch) of the new cluster view."""
         return self.after.epoch
 
     @property
     def groups(self) -> int:
-        """The number of key groups that move."""
+        """The number of key groups (hash buckets of subscriptions) that move to another matcher."""
         return len(moved_groups(self.before.owners, self.after.owners))
 
     @property
@@ -104,29 +104,29 @@ class Transition:
         return self.phase in (TransitionPhase.COMMITTED, TransitionPhase.ABORTED)
 
     def start(self) -> list[Instruction]:
-        """Enter PREPARING."""
+        """Start the PREPARING phase: announce the next cluster view to all processes."""
         install = self.after.install()
         return self._enter(
             TransitionPhase.PREPARING, self.peers, Prepare(install.epoch, install.members, install.owners)
         )
 
     def copy(self) -> list[Instruction]:
-        """Enter COPYING, after all slices have prepared."""
+        """Start the COPYING phase, in which matchers and exit points transfer state to its new owners."""
         workers = [peer for peer in self.peers if peer.layer in (MATCHER, EXIT_POINT)]
         begin = Begin(self.epoch, self.park)
         recipients = [peer for peer in self.peers if peer.layer in (ACCESS_POINT, EXIT_POINT)]
         return self._enter(TransitionPhase.COPYING, workers, begin, recipients)
 
     def commit(self) -> list[Instruction]:
-        """Enter SWITCHING, after the decision has been persisted."""
+        """Start the SWITCHING phase, which moves traffic to the new view. The commit must already be persisted."""
         return self._enter(TransitionPhase.SWITCHING, self.peers, Commit(self.epoch))
 
     def retire(self) -> list[Instruction]:
-        """Enter RETIRING, after all messages of the old epoch have been processed."""
+        """Start the RETIRING phase, which discards the old view once all messages sent under it are processed."""
         return self._enter(TransitionPhase.RETIRING, self.peers, Retire(self.epoch))
 
     def abort(self, reason: str, gone: Iterable[Peer]) -> list[Instruction]:
-        """Enter ABORTING, without waiting for the slices in `gone`. The change must not be committed."""
+        """Start aborting an uncommitted view change, without waiting for replies from the processes in `gone`."""
         assert not self.decided, f"epoch {self.epoch} is decided and cannot be aborted"
         self.reason = reason
         lost = set(gone)
@@ -137,12 +137,12 @@ class Transition:
         return out
 
     def without(self, peer: Peer) -> TransitionPhase | None:
-        """Stop waiting for a slice that has left or died. Return the phase that this completes, or None."""
+        """Stop waiting for a process that has left or died. Return the phase that this completes, or None."""
         self.peers = tuple(one for one in self.peers if one != peer)
         return self._heard(peer) if peer in self.waiting else None
 
     def answered(self, peer: Peer, message: Message) -> TransitionPhase | None:
-        """Record a slice's reply. Return the phase that it completes, or None."""
+        """Record a process's reply. Return the phase of the view change that it completes, or None."""
         if getattr(message, "epoch", None) != self.epoch or not isinstance(message, ANSWERS[self.phase]):
             return None
         if isinstance(message, Ready) and peer in self.waiting:
@@ -159,7 +159,7 @@ class Transition:
         return ended
 
     def failed(self, peer: Peer, message: Failed) -> str | None:
-        """Return the reason to abort, or None if the failure is from another epoch or comes too late."""
+        """Turn a process's failure report into a reason to abort; None if it is for another view change or too late."""
         if message.epoch != self.epoch or self.decided or self.phase is TransitionPhase.ABORTING:
             return None
         return f"{peer}: {message.reason}"

@@ -16,11 +16,11 @@ from cluster.coordinator.steps import Steps
 from cluster.messages import Peer
 
 STALL_MS = 250
-"""Ticks arrive every 50 ms. A gap above this limit is a coordinator stall, and does not count as slice silence."""
+"""A longer gap between the 50 ms clock ticks means that the coordinator stalled, not that heartbeats were missed."""
 
 
 class SliceWatcher:
-    """Detects lost and dead slices, starts their replacement, and aborts operations that depend on them."""
+    """Detects unreachable and dead broker processes, starts replacements, and aborts scaling that depends on them."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class SliceWatcher:
         self._steps.start_deferred()
 
     def lane(self, peer: Peer, *, up: bool) -> None:
-        """Record that the lane to a slice is up or down."""
+        """Record that the coordinator's link (lane) to a broker process is up or down."""
         self._shared.records[peer].connected = up
         if not up:
             self._shared.out += self._queries.lost(peer)
@@ -85,7 +85,7 @@ class SliceWatcher:
         self._newcomers.extend_deadline()
 
     def not_started(self, peer: Peer, reason: str) -> None:
-        """Handle a process that failed before joining: retry during a recovery, otherwise abort the operation."""
+        """Handle a process that failed before joining: retry during a recovery, otherwise abort the scaling."""
         shared = self._shared
         if shared.recovery is not None and peer in shared.recovery.replaced:
             shared.recovery.failed(peer, reason)
@@ -93,7 +93,7 @@ class SliceWatcher:
             self._steps.abort(f"{peer} could not be started: {reason}")
 
     def died(self, peer: Peer, reason: str) -> None:
-        """Replace a dead slice, or abort the operation if the slice was not yet in the view."""
+        """Replace a dead process, or abort the scaling operation if the process was not yet a cluster member."""
         shared = self._shared
         record = shared.records[peer]
         if shared.state is State.RESUMING:
@@ -109,7 +109,7 @@ class SliceWatcher:
             self._recoveries.replace([peer], f"{peer} lost: {reason}")
 
     def _watch(self) -> None:
-        """Replace slices that have been silent for too long, and abort view changes that depend on lost slices."""
+        """Replace processes that have been silent for too long, and abort scaling that depends on unreachable ones."""
         shared = self._shared
         if shared.state is not State.SERVING:
             return

@@ -1,4 +1,4 @@
-"""Adapts the number of key groups per view change (a wave) to the load.
+"""Adapts to the load how many key groups (hash buckets of subscriptions) move in one scaling step, called a wave.
 
 View change markers queue behind data, so a slow switch indicates long queues. The next wave is then halved, and delayed
 by one Tick to let the queues drain. After a fast switch, the next wave starts immediately at twice the size, up to the
@@ -18,20 +18,20 @@ SMALLEST_WAVE = 8
 
 
 class Waves:
-    """Sizes each view change by the duration of the previous one."""
+    """Decides how many subscriptions each scaling step (wave) moves, from the duration of the previous step."""
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         self._groups = shared.settings.wave_groups
         self.pause = False
-        """Whether the next view change waits for the next Tick."""
+        """Whether the next scaling step waits for the next clock tick, to let the queues drain."""
 
     def begin(self) -> None:
-        """Reset the wave size for a new operation."""
+        """Reset the number of key groups moved per step (wave), for a new scaling operation."""
         self._groups = self._shared.settings.wave_groups
 
     def over(self, transition: Transition) -> None:
-        """Adjust the size and delay of the next wave to the duration of this view change's switch phase."""
+        """Adjust the size and delay of the next scaling step to how long this one took to switch traffic over."""
         settings = self._shared.settings
         switch_ms = transition.times.spent_ms.get(TransitionPhase.SWITCHING.value, 0)
         self.pause = switch_ms > settings.slow_switch_ms
@@ -41,7 +41,7 @@ class Waves:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
     def groups(self, strategy: str, owners: bytes) -> int:
-        """Return the maximum number of key groups for the next wave. `owners` is the operation's final assignment."""
+        """Return the most key groups that the next scaling step may move. `owners` is their final assignment."""
         if strategy != "waves":
             return KEY_GROUPS
         view = self._shared.in_force
@@ -53,7 +53,7 @@ class Waves:
         return max(min(KEY_GROUPS if only_fills else self._groups, by_bytes), 1)
 
     def subscription_bytes(self) -> int:
-        """Return the size of one copy of all subscriptions, according to the matchers' latest heartbeats."""
+        """Return the total size of all subscriptions, not counting replicas, from the matchers' latest heartbeats."""
         view = self._shared.in_force
         peers = view.copies[view.serving[0]].peers
         return sum(self._shared.records[peer].counters.get("subscription_bytes", 0) for peer in peers)

@@ -1,4 +1,4 @@
-"""Builds a batch's Deliver messages, one for each connection point that has a matching client.
+"""Builds a batch's notifications: one Deliver message for each connection point that has a matching client.
 
 Matcher results are ordered by publication, and a Deliver by client. `join.py` converts between them with numpy, at a
 fixed cost of about 100 microseconds; `small_join.py` avoids that cost for small batches.

@@ -1,4 +1,4 @@
-"""Moves publishers between exit points during a view change.
+"""Moves publishers' deduplication state between exit points when exit points are added or removed.
 
 An exit point detects duplicates by each publisher's last released sequence. When a publisher moves, its new exit point
 needs that state before it can release the publisher's messages:
@@ -41,23 +41,23 @@ PublisherKey = tuple[str, int]
 """A publisher's name and instance."""
 
 STEP_PUBLISHERS = 500
-"""The number of publishers copied per step, at about 3 microseconds each."""
+"""The number of publishers whose state is sent to other exit points per step, at about 3 microseconds each."""
 
 
 class Pending(msgspec.Struct, gc=False):
-    """A run of publications that has been released but not yet acknowledged to its publisher."""
+    """Consecutive publications of one publisher (a run) that have been sent on, but not yet acknowledged to it."""
 
     waits: int
-    """The number of outstanding replies: Delivered messages, plus Stored if the publisher requested it."""
+    """The number of confirmations still awaited: from connection points, and from the disk if requested."""
     client: int
     last: int
     rejected: list[tuple[int, str]]
     former: bool = False
-    """Whether this is a placeholder for a run that the publisher's previous exit point released."""
+    """Whether this is a placeholder for publications that the publisher's previous exit point is delivering."""
     outcome: tuple[int, int, int] = (0, 0, 0)
     """The numbers of matched, rejected and duplicate publications."""
     handed: int = 0
-    """The number of outstanding Delivered messages."""
+    """The number of connection points that have yet to confirm receiving these publications' notifications."""
 
 
 REFUSED_BEFORE = "it was rejected when first sent"
@@ -68,19 +68,19 @@ class Publisher:
     """An exit point's deduplication and acknowledgement state for one publisher instance."""
 
     released: int = 0
-    """The last released sequence."""
+    """The publisher's last sequence number that was passed on for delivery. Anything up to it is a duplicate."""
     pending: deque[Pending] = field(default_factory=deque)
     follower: int | None = None
     """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
-    """The last sequence that the matched output accounts for, or -1 if unknown. Later released ones had no match."""
+    """The last sequence number that the matched output files cover, or -1 if unknown. Later ones matched nothing."""
     refused: array[int] = field(default_factory=lambda: array("Q"))
-    """The rejected sequences that the publisher may still retransmit, in ascending order."""
+    """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1
-    """The first sequence seen. The outcome of earlier publications was lost in a recovery, or evicted."""
+    """The first sequence number seen from this publisher. Earlier outcomes were lost in a recovery, or evicted."""
 
     def rejected(self, run: Run, duplicates: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
-        """Return (sequence, reason) for each rejected publication of a run, given the matchers' rejections in `found`.
+        """Return (sequence number, reason) for each rejected publication in `run`, given the matchers' rejections.
 
         The duplicates at the start of the run keep their original outcome if it is known, because the user's permission
         may have changed since.
@@ -102,7 +102,7 @@ class Publisher:
 
 
 Waiting = tuple[PublisherKey, Publisher, Pending]
-"""An unacknowledged run, with its publisher."""
+"""Consecutive publications that await acknowledgement, with their publisher's key and state."""
 
 
 def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherState:
@@ -111,7 +111,7 @@ def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherSt
 
 
 class Handover:
-    """One exit point's handover state for the change from `view` to `after`. Modifies `publishers` in place."""
+    """Moves publishers to and from this exit point when the cluster view changes. Modifies `publishers` in place."""
 
     def __init__(self, slot: int, view: View, after: View, publishers: MutableMapping[PublisherKey, Publisher]) -> None:
         self.epoch = after.epoch
@@ -121,7 +121,7 @@ class Handover:
         self._hands_over = view.exit_points != after.exit_points
         former = slot in view.exit_points
         self.released = not former
-        """Whether all publications of the old epoch have been released."""
+        """Whether all publications sent under the old cluster view have been passed on for delivery."""
         connection_points = {*view.connection_points, *after.connection_points}
         # A view change with identical members and owners serves to flush the messages in flight.
         only_flushes = view.members == after.members and view.owners == after.owners
@@ -145,18 +145,18 @@ class Handover:
         return None if follower == self._slot else follower
 
     def begin(self, out: list[Instruction]) -> None:
-        """Start copying the state of the publishers that move away."""
+        """Start sending the state of the publishers that move away to their new exit points."""
         if self._keys is None:
             self._keys = deque(self._publishers if self._hands_over and not self.released else ())
             self.step(out)
 
     def touched(self, key: PublisherKey) -> None:
-        """Mark a publisher's state as changed, so that it is sent again."""
+        """Mark a publisher's state as changed, so that it is sent to its new exit point again."""
         if self._hands_over and not self.released:
             self._changed[key] = None
 
     def step(self, out: list[Instruction]) -> bool:
-        """Copy the next batch of publisher states, and return whether more remain."""
+        """Send the next batch of publisher states to their new exit points, and return whether more remain."""
         if self._keys is None or self._ready:
             return False
         states: dict[int, list[PublisherState]] = {}
@@ -177,7 +177,7 @@ class Handover:
         return bool(self._keys)
 
     def release(self, out: list[Instruction]) -> None:
-        """Start the final handover, after all publications of the old epoch have been released."""
+        """Start the final handover of publishers, once all publications of the old cluster view are passed on."""
         self.released = True
         if self._hands_over:
             self._part(out)
@@ -187,7 +187,7 @@ class Handover:
             self._hand_over(out)
 
     def _part(self, out: list[Instruction]) -> None:
-        """Send the states that changed after the copy, and remove the publishers that move away."""
+        """Remove the publishers that move to other exit points, resending any state that changed since it was sent."""
         states: dict[int, list[PublisherState]] = {}
         for key in list(self._publishers):
             follower = self._follower(key)
@@ -203,13 +203,13 @@ class Handover:
             out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, some, False)))
 
     def epoch_ended(self, connection_point: int, out: list[Instruction]) -> None:
-        """Record that a connection point has received all notifications of the old epoch."""
+        """Record that a connection point has received all notifications sent under the old cluster view."""
         self._unended.discard(connection_point)
         if not self._unended and self.released:
             self._hand_over(out)
 
     def _hand_over(self, out: list[Instruction]) -> None:
-        """Notify the new view's exit points that this exit point's handover is complete."""
+        """Notify the other exit points that this one has handed over all its departing publishers."""
         if self._handed_over:
             return
         self._handed_over = True
@@ -238,11 +238,11 @@ class Handover:
         return {}
 
     def coming_or_departed(self, key: PublisherKey) -> Publisher:
-        """Return the state of an incoming or outgoing publisher that has unacknowledged runs."""
+        """Return the state of a publisher that is moving to or from this exit point and awaits acknowledgements."""
         return self._coming[key] if key in self._coming else self._departed[key]
 
     @property
     def finished(self) -> bool:
-        """Whether the handover is complete in both directions, and no outgoing publisher has unacknowledged runs."""
+        """Whether all publishers have moved in and out, and none that moved out awaits an acknowledgement."""
         departing = any(publisher.pending for publisher in self._departed.values())
         return self._handed_over and self.taken and not departing

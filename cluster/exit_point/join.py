@@ -23,7 +23,7 @@ from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Resul
 from cluster.wire.columns import U32, Column, pick, ranges, starts, u32
 
 SHARED_FROM = 0.5
-"""Messages share one publication table if each has at least this many notifications per delivered publication."""
+"""Connection points share one payload table if each gets at least this many notifications per publication."""
 _I64 = np.dtype("<i8")
 
 
@@ -32,17 +32,17 @@ class Part(NamedTuple):
 
     slot: int
     runs: list[int]
-    """Indexes into the runs of the batch, ascending."""
+    """The ascending indexes of the batch's runs (publications of one client) that have notifications here."""
     columns: tuple[bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes]
-    """The columns of Deliver, from `run` to `numbers`."""
+    """The notifications as packed arrays: the fields `run` to `numbers` of the Deliver message."""
 
 
 Joined = tuple[dict[int, int], list[Part]]
-"""The nonzero count of delivered publications by ascending run index, and the parts in slot order."""
+"""A batch's merged results: the count of delivered publications per run, and each connection point's share."""
 
 
 class _Rows(NamedTuple):
-    """Hits, grouped by publication and client. `numbers` has `matches` values for each row."""
+    """Matches as columns, with a row per publication and client. A row has `matches` subscriptions in `numbers`."""
 
     place: Column
     client: Column
@@ -65,7 +65,7 @@ class _Rows(NamedTuple):
 
 
 def join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined:
-    """Return the notifications of a batch without the `skipped` places, and with one member of each shared group."""
+    """Return a batch's notifications, omitting `skipped` publications and all but one member of each shared group."""
     places = u32(b"".join([answer.matched for answer in answers])).astype(_I64)
     rows = _Rows(
         places.repeat(u32(b"".join([answer.notifications for answer in answers]))),
@@ -88,7 +88,7 @@ def join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -
 
 
 class _Publications:
-    """The run index, sequence and payload of each publication in a batch, indexed by batch position."""
+    """Looks up a publication's publisher run, sequence number and payload by its position in the batch."""
 
     def __init__(self, runs: list[Run], answers: Sequence[Result], places: Column) -> None:
         counts = np.array([run.count for run in runs])
@@ -105,7 +105,7 @@ class _Publications:
         return u32(self._lengths)[self._source[places]]
 
     def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
-        """Return the concatenated payloads of each segment of `places`. Each segment must be ascending."""
+        """Return the joined payloads for each segment (see `bounds`) of the ascending batch positions `places`."""
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)
@@ -114,7 +114,7 @@ class _Publications:
 
 
 def _with_one_member(rows: _Rows, members: dict[int, GroupMember], runs: list[Run], batch: _Publications) -> _Rows:
-    """Return one row per hit, keeping only the chosen member of each shared group."""
+    """Return one row per match, keeping only the chosen member of each shared subscription group."""
     place, client = rows.place.repeat(rows.matches), rows.client.repeat(rows.matches)
     kept = chosen_hits(
         client << SUBSCRIPTION_BITS | rows.numbers,
@@ -203,7 +203,7 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
 def _tables(
     batch: _Publications, places: Column, bounds: Column, run_count: int
 ) -> list[tuple[list[int], tuple[bytes, bytes, bytes, bytes]]]:
-    """Return the run indexes, and Deliver's columns `run` to `payload`, for each segment of `places`."""
+    """Build the table of publications for a Deliver message from each segment of the batch positions `places`."""
     runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
     used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(

@@ -1,4 +1,4 @@
-"""The exit point's state machine: merges matcher results, and releases each publication once and in order.
+"""The exit point's state machine: merges matcher results, and delivers each publication once and in order.
 
 Ordering: each access point numbers the publications for this exit point consecutively. A batch is complete when every
 matcher in `expect` has replied. Batches visit different matcher copies and complete in any order, so they are released
@@ -94,13 +94,13 @@ class Share:
 
 @dataclass(slots=True)
 class EpochStream:
-    """The publications received through one access point in one epoch."""
+    """The publications received through one access point while one cluster view (epoch) was current."""
 
     next: int = 1
-    """The next sequence to release. `shares` holds the unreleased batches by their first sequence."""
+    """The next sequence number to deliver. `shares` holds the waiting batches by their first sequence number."""
     shares: dict[int, Share] = field(default_factory=dict)
     end: int | None = None
-    """The sequence after the last publication, once known. `ended` holds the matchers that have reported it."""
+    """The sequence number after the last publication, once known. `ended` holds the matchers that reported it."""
     ended: set[int] = field(default_factory=set)
 
 
@@ -224,7 +224,7 @@ class ExitPoint:
             self._go_on()
 
     def _advance(self, key: tuple[int, int]) -> None:
-        """Release a stream's complete batches in order, unless a view change is holding the stream back."""
+        """Deliver one access point's fully matched batches in order, unless they must wait for a view change."""
         stream = self._streams[key]
         if not self._open(key):
             return
@@ -285,7 +285,7 @@ class ExitPoint:
                 self._settle(key, publisher)
 
     def _publisher(self, key: PublisherKey, run: Run) -> Publisher:
-        """Return the state of the run's publisher, creating it if necessary."""
+        """Return the deduplication state of these publications' publisher, creating it if necessary."""
         publisher = self._publishers.get(key)
         if publisher is None:
             if len(self._publishers) >= PUBLISHERS_MAX:
@@ -308,7 +308,7 @@ class ExitPoint:
     def _write(
         self, share: Share, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
     ) -> None:
-        """Append the publications in `found` to the matched output. Runs with `ack="stored"` wait for the disk."""
+        """Append the publications in `found` to the matched output. With `ack="stored"`, acks wait for the disk."""
         assert self._written is not None, "an output that is not written"
         publishers = [publisher for _, publisher, _ in owed]
         append = self._written.append(results[0].epoch, share.runs, publishers, results, found, skips)
@@ -332,7 +332,7 @@ class ExitPoint:
             self._settle(key, publisher)
 
     def _settled_before(self, message: PublisherSettled) -> None:
-        """Complete the runs that the publisher's previous exit point has reported as done."""
+        """Acknowledge the publications that the publisher's previous exit point has reported as delivered."""
         if message.epoch < self._since:
             return
         key = (message.publisher, message.instance)
@@ -345,7 +345,7 @@ class ExitPoint:
             self._settle(key, publisher)
 
     def _settle(self, key: PublisherKey, publisher: Publisher) -> None:
-        """Acknowledge the publisher's completed runs, stopping at the first incomplete one."""
+        """Acknowledge the publisher's completed publications in order, stopping at the first incomplete one."""
         if self._settlement.settle(key, publisher, self._handover, self._out):
             self._go_on()
 
@@ -376,7 +376,7 @@ class ExitPoint:
                         self._settle(key, publisher)
 
     def _rebuild(self, epoch: int) -> None:
-        """Read the watermarks from the matched output, now that all exit points have stopped writing."""
+        """After a crash, read from the matched output how far each publisher was written. No one is writing now."""
         if epoch != self._since:
             return
         if self._written is None:
@@ -386,7 +386,7 @@ class ExitPoint:
             self._out.append(ReadOutput())
 
     def _adopt(self, view: View) -> None:
-        """Commit the logs left by removed exit points. Only the exit point with the lowest slot does this."""
+        """Commit the matched output logs left by removed exit points. Only the one in the lowest slot does this."""
         if self._written is not None and view.exit_points and self._slot == min(view.exit_points):
             self._out.append(AdoptOutput(tuple(view.exit_points)))
 
@@ -403,7 +403,7 @@ class ExitPoint:
         self._epoch_done_sent = False
 
     def _over(self, epoch: int, access_point: int) -> bool:
-        """Return whether the stream has ended and is fully released."""
+        """Return whether an access point's traffic under cluster view `epoch` has ended and is all passed on."""
         assert self._view is not None, "a stream before a view"
         stream = self._streams[epoch, access_point]
         return stream.next == stream.end and stream.ended.issuperset(self._view.matchers)
@@ -429,7 +429,7 @@ class ExitPoint:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Advance the view change: hand over publishers, release the new epoch's streams, and report EpochDone."""
+        """Advance the view change: hand over publishers, deliver the new view's waiting batches, report completion."""
         handover = self._handover
         if self._view is None or self._next is None or handover is None:
             return
@@ -453,7 +453,7 @@ class ExitPoint:
             self._leave()
 
     def _recover(self, view: View) -> None:
-        """Discard all in-flight state, and install this view."""
+        """Discard all in-flight state after a crash in the cluster, and install this cluster view."""
         self._view = view
         self._since = view.epoch
         self._next = self._handover = None
@@ -469,7 +469,7 @@ class ExitPoint:
             self._leave()
 
     def _drop_old_streams(self) -> None:
-        """Delete the streams of all epochs except the current one."""
+        """Delete the per-access-point ordering state of all cluster views except the current one."""
         assert self._view is not None, "streams without a view"
         for key in [key for key in self._streams if key[0] != self._view.epoch]:
             assert not self._streams[key].shares, f"{self._peer} drops stream {key} before it is fully released"

@@ -1,4 +1,4 @@
-"""Tracks each publisher's watermark in the matched output, and which of its publications had no match.
+"""Tracks how far each publisher has been written to the matched output, and which of its publications had no match.
 
 A publisher's *mark* is the last sequence that an output record covers. Every publication up to the mark was released,
 and was either written, unmatched, or lost to a full disk.
@@ -24,12 +24,12 @@ Key = tuple[str, int]
 
 
 class WrittenMarks:
-    """Each publisher's watermark in the matched output, least recently written first."""
+    """Each publisher's watermark (last sequence number in the matched output), least recently written first."""
 
     def __init__(self, upto: Mapping[Key, int] | None = None) -> None:
         self.upto: OrderedDict[Key, int] = OrderedDict(upto or {})
         self.unmatched: dict[Key, Ranges] = {}
-        """The sequences up to each watermark that had no match and may still be retransmitted."""
+        """Per publisher, the sequence numbers up to its watermark that had no match and may be retransmitted."""
 
     def __len__(self) -> int:
         return len(self.upto)
@@ -63,7 +63,7 @@ class WrittenMarks:
             first = stop
 
     def put(self, key: Key, upto: int, unmatched: Iterable[tuple[int, int]]) -> None:
-        """Raise a publisher's watermark, and replace its unmatched ranges."""
+        """Raise a publisher's last written sequence number, and replace its ranges of unmatched publications."""
         self._raise(key, upto)
         self._keep(key, Ranges(unmatched))
 
@@ -77,7 +77,7 @@ class WrittenMarks:
                 own.add_range(first, last)
 
     def remove(self, key: Key) -> None:
-        """Remove a publisher that has advanced past its watermark."""
+        """Stop tracking a publisher whose new publications have passed its last written sequence number."""
         del self.upto[key]
         self.unmatched.pop(key, None)
 

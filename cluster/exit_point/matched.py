@@ -1,4 +1,4 @@
-"""Builds and decodes the records of the matched output.
+"""Builds and decodes the records of the matched output, the on-disk log of publications and their matches.
 
 A record stores the matchers' results for one batch unchanged, so writing it needs no work per publication. `rows_of`
 decodes a record into rows.
@@ -21,7 +21,7 @@ FEW = 64
 
 
 class HitColumns(Protocol):
-    """One matcher's hits, with the same columns as `Result`."""
+    """One matcher's matches for a batch, as packed arrays with the same meaning as in the Result message."""
 
     @property
     def matched(self) -> bytes: ...
@@ -44,7 +44,7 @@ Found = dict[int, tuple[bytes, dict[int, bytes]]]
 
 
 def merge(answers: Sequence[HitColumns]) -> Found:
-    """Merge the matchers' hits by publication. The order is ascending only for a single result."""
+    """Merge the matchers' matches by publication. The keys are in batch order only if there is one matcher."""
     merged: Found = {}
     for answer in answers:
         if not answer.matched:
@@ -82,7 +82,7 @@ def matched_places(answers: Iterable[HitColumns]) -> set[int]:
 
 
 def hits_of(answers: Iterable[HitColumns]) -> list[MatcherHits]:
-    """Return the hit columns of the non-empty results."""
+    """Return the match data of the matchers' results that contain any publication, for storing on disk."""
     return [
         MatcherHits(one.matched, one.notifications, one.clients, one.matches, one.numbers, one.lengths, one.payload)
         for one in answers
@@ -120,7 +120,7 @@ class MatchedRow(NamedTuple):
 
 
 def rows_of(matched: Matched) -> Iterator[MatchedRow]:
-    """Yield the record's rows in publication order."""
+    """Yield one row per publication in a record of the matched output, in publication order."""
     found = merge(matched.hits)
     runs = iter(matched.runs)
     run = next(runs)

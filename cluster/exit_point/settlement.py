@@ -1,4 +1,4 @@
-"""Acknowledges completed runs to the publisher's connection point, or to its new exit point after a handover.
+"""Acknowledges delivered publications to the publisher's connection point, or to its new exit point if it moved.
 
 A run is complete when every connection point that received its notifications has replied Delivered, and its rows are on
 disk if the publisher requested that. Acknowledgements are cumulative and in order.
@@ -28,7 +28,7 @@ Outcome = tuple[int, int, int]
 
 
 class Settlement:
-    """Tracks deliveries by token, and buffers acknowledgements by connection point until `send` is called."""
+    """Tracks unconfirmed deliveries, and buffers publishers' acknowledgements per connection point until `send`."""
 
     def __init__(self, incarnation: int) -> None:
         self.tokens: dict[int, Waiting] = {}
@@ -37,14 +37,14 @@ class Settlement:
         self.acknowledgements = defaultdict(lambda: ([], []))
 
     def new_tokens(self, waiting: list[Waiting]) -> range:
-        """Allocate a token for each run. Connection points return the token in Delivered."""
+        """Allocate a delivery id (token) for each run of publications. Connection points echo it to confirm receipt."""
         tokens = range(self._next_token, self._next_token + len(waiting))
         self._next_token = tokens.stop
         self.tokens.update(zip(tokens, waiting, strict=True))
         return tokens
 
     def delivered(self, tokens: list[int]) -> Iterator[Waiting]:
-        """Record the delivered tokens, and yield the completed runs that the caller must pass to `settle`."""
+        """Record confirmed delivery ids (tokens), and yield the publications that `settle` can now acknowledge."""
         for token in tokens:
             waiting = self.tokens.get(token)
             if waiting is None:
@@ -67,7 +67,7 @@ class Settlement:
     def settle(
         self, key: PublisherKey, publisher: Publisher, handover: Handover | None, out: list[Instruction]
     ) -> bool:
-        """Acknowledge the publisher's completed runs, stopping at the first incomplete one.
+        """Acknowledge the publisher's completed publications in order, stopping at the first incomplete one.
 
         Returns whether the publisher has moved to another exit point and has no pending runs left here.
         """
@@ -107,7 +107,7 @@ class Settlement:
         handover: Handover | None,
         out: list[Instruction],
     ) -> None:
-        """Acknowledge the publisher's next `runs` runs to its connection point, or to its new exit point."""
+        """Acknowledge `runs` runs of publications to the publisher's connection point, or to its new exit point."""
         if publisher.follower is None:
             acknowledgements, outcomes = self.acknowledgements[slot_of(last.client)]
             acknowledgements.append((last.client, last.last, rejected))
@@ -118,20 +118,20 @@ class Settlement:
         out.append(Send(Peer(EXIT_POINT, publisher.follower), settled))
 
     def send(self, connection_points: Collection[int], epoch: int, out: list[Instruction]) -> None:
-        """Send the buffered acknowledgements. `epoch` is that of the last Install or Recover."""
+        """Send the buffered acknowledgements, stamped with the view number (`epoch`) of the last start or recovery."""
         for slot, done in self.acknowledgements.items():
             if slot in connection_points:  # otherwise it has left, and its clients have retransmitted
                 out.append(Send(Peer(CONNECTION_POINT, slot), Acknowledge(*done, epoch)))
         self.acknowledgements.clear()
 
     def reset(self) -> None:
-        """Discard all pending runs, which publishers retransmit after a recovery."""
+        """Forget all unacknowledged publications, which publishers retransmit after a recovery."""
         self.tokens.clear()
         self.acknowledgements.clear()
 
 
 def settled_before(publisher: Publisher, message: PublisherSettled) -> None:
-    """Complete the placeholders for runs that the publisher's previous exit point has reported as done."""
+    """Mark as complete the publications that the publisher's previous exit point has reported as delivered."""
     done = [pending for pending in publisher.pending if pending.former and pending.waits][: message.runs]
     assert len(done) == message.runs, (
         f"{message.publisher}: {message.runs} runs are settled, {len(done)} were handed over"

@@ -97,7 +97,7 @@ def chosen_hits(
     sequence_of: Column,
     payloads: Callable[[Column], list[bytes]],
 ) -> Column:
-    """Return a mask of the hits to deliver: all unshared hits, and those of each group's chosen member.
+    """Return a mask of the matches to deliver: ordinary ones, and those of each shared group's chosen member.
 
     `subscription` and `place` (the batch position) have one entry per hit. `run_of`, `sequence_of` and `payloads` map
     batch positions to run indexes, sequences and payloads.

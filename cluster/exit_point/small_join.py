@@ -1,4 +1,4 @@
-"""A plain Python equivalent of `join.py` that is faster for small batches.
+"""Merges the matchers' results like `join.py`, but in plain Python, which is faster for small batches.
 
 If all hits come from one matcher and go to one connection point, the Result's columns are reused almost unchanged.
 Otherwise the results are merged one publication at a time.
@@ -28,7 +28,7 @@ _count = attrgetter("count")
 
 
 def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined | None:
-    """Return the same result as `join`, or None if the batch is large enough for `join` to be faster."""
+    """Merge the matchers' results like `join`, or return None if the batch is so large that `join` is faster."""
     size = sum([len(answer.matches) for answer in answers]) // 4
     if size > NOTIFICATIONS_MAX:
         return None
@@ -75,7 +75,7 @@ def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: di
 
 
 def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:
-    """Return the number of these publications in each run, and their Deliver columns `run` and `sequence`."""
+    """For the publications at `places`, return their count per run, and their packed run indexes and sequences."""
     if sum(map(_count, runs)) == len(runs):
         sequences = [runs[place].first_sequence for place in places]
         return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)
@@ -92,7 +92,7 @@ def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes,
 
 
 def _by_client(hits: Result, clients: list[int]) -> tuple[bytes, bytes, bytes, bytes, bytes]:
-    """Return Deliver's columns `sessions` to `numbers`."""
+    """Regroup one matcher's matches by client, as the Deliver message's fields `sessions` to `numbers`."""
     if clients.count(clients[0]) == len(clients):
         session, count = pack(UINT32, [clients[0] & SESSION_MASK]), pack(UINT32, [len(clients)])
         return session, count, pack(UINT32, range(len(clients))), hits.matches, hits.numbers

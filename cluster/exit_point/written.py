@@ -24,7 +24,7 @@ from cluster.messages.matched import Matched, MatchedRun
 
 
 class Written:
-    """Builds the records of the matched output, and tracks the runs that wait for a disk sync."""
+    """Builds the records of the matched output, and tracks the acknowledgements that wait for a disk sync."""
 
     def __init__(self) -> None:
         self._marks = WrittenMarks()  # as of the last recovery, for publishers that have not passed them
@@ -47,19 +47,19 @@ class Written:
         }
 
     def learn(self, marks: WrittenMarks) -> None:
-        """Take ownership of the watermarks that were read from the matched output."""
+        """Adopt each publisher's last written sequence number, as read from the matched output after a crash."""
         self._marks = marks
 
     def reset(self) -> None:
-        """Discard the runs that wait for a disk sync, which publishers retransmit after a recovery."""
+        """Forget the publications that wait for a disk sync, which publishers retransmit after a recovery."""
         self._waiting.clear()
 
     def covered(self, run: Run) -> int:
-        """Return the last sequence that needs no output record, for a publisher that is new to this exit point."""
+        """For a publisher new to this exit point, return the last sequence number already written or acknowledged."""
         return max(self._marks.upto.get((run.publisher, run.instance), 0), run.settled)
 
     def undelivered(self, runs: Sequence[Run]) -> set[int]:
-        """Return the batch positions of retransmitted publications that had no match when first released."""
+        """Return the batch positions of retransmitted publications that matched nothing the first time."""
         places: set[int] = set()
         first = 0
         for run in runs if self._marks.unmatched else ():
@@ -114,7 +114,7 @@ class Written:
         return AppendOutput(self._number, Matched(epoch, rows, kept, hits_of(answers)), sync)
 
     def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
-        """Extend `skips` up to each publisher's watermark, and return the number of rows that this excludes."""
+        """Extend `skips` over the publications written before a crash, and return how many rows that excludes."""
         rows = first = 0
         for at, run in enumerate(runs):
             key = (run.publisher, run.instance)
@@ -130,11 +130,11 @@ class Written:
         return rows
 
     def wait(self, number: int, waiting: Waiting, sequences: list[int]) -> None:
-        """Hold a run's acknowledgement until append `number`, which contains these sequences, is on disk."""
+        """Delay the acknowledgement of these publications until write `number`, which contains them, is on disk."""
         self._waiting.append((number, waiting, sequences))
 
     def stored(self, event: Stored | NotStored) -> list[Waiting]:
-        """Return the runs whose write has completed or failed."""
+        """Return the waiting publications whose write to the matched output has completed or failed."""
         done: list[Waiting] = []
         if isinstance(event, Stored):
             while self._waiting and self._waiting[0][0] <= event.upto:

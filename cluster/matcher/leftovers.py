@@ -30,7 +30,7 @@ class Leftovers:
 
     @property
     def urgent(self) -> bool:
-        """Whether a view change is waiting for leftover subscriptions to be removed."""
+        """Whether a cluster view change is waiting for stale subscriptions to be removed from the index."""
         return bool(self._urgent)
 
     def of(self, group: int) -> Mapping[int, None]:
@@ -45,7 +45,7 @@ class Leftovers:
             del self._groups[group]
 
     def prioritise(self, groups: Collection[int]) -> None:
-        """Set the key groups whose leftover subscriptions must be removed first."""
+        """Set the key groups (hash buckets) whose stale subscriptions must be removed from the index first."""
         self._urgent = self._groups.keys() & groups
 
     def discard(self, group: int, subscription: int) -> None:

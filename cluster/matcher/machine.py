@@ -87,11 +87,11 @@ if TYPE_CHECKING:
 
 SWEEP_ENTRIES = 100
 SWEEP_US = 9
-"""Leftover subscriptions removed per step, and the approximate cost of each. Copying gets the rest of the step."""
+"""How many no longer owned subscriptions are removed per work step, and the approximate microseconds for each."""
 SWEEP_BYTES = 300
-"""For removal, a subscription counts as one extra entry per this many bytes of its encoded filter."""
+"""In the budget for removing stale subscriptions, one counts extra for each this many bytes of its filter."""
 TICK_ENTRIES = 200
-"""Non-urgent leftover subscriptions removed per tick: 4,000 per second, or about 3 % of a core."""
+"""How many no longer owned subscriptions are removed per clock tick: 4,000 per second, or about 3 % of a core."""
 
 
 class Matcher:
@@ -202,7 +202,7 @@ class Matcher:
         self._out.append(Send(access_point, answer))
 
     def _owns(self, group: int, epoch: int) -> bool:
-        """Return whether this matcher should apply a change to a key group that was sent in `epoch`.
+        """Return whether to apply a subscription change for this key group, sent under cluster view `epoch`.
 
         It must own the group in the current or the next view. A change from an earlier epoch is ignored for a returning
         group, because this matcher may have missed later changes.
@@ -259,7 +259,7 @@ class Matcher:
             self._out.append(Again(rest=True))
 
     def _sweep(self, most: int) -> int:
-        """Remove leftover subscriptions until `most` entries are gone; return the number of entries removed.
+        """Remove about `most` subscriptions that this matcher no longer owns, and return how many were removed.
 
         A large subscription counts as several entries: see SWEEP_BYTES.
         """
@@ -272,7 +272,7 @@ class Matcher:
         return entries
 
     def _prioritise_leftovers(self) -> None:
-        """Mark leftovers as urgent if this matcher owns their key group in the current or the next view."""
+        """Remove stale subscriptions first if this matcher owns their key group again, now or in the next view."""
         assert self._view is not None, "leftovers before a view"
         if self._leftovers:
             coming = () if self._transfer is None else self._transfer.sources
@@ -312,7 +312,7 @@ class Matcher:
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
     def _end_view_change(self, foreign: Iterable[int]) -> None:
-        """End the view change, and schedule the removal of the subscriptions in the `foreign` key groups."""
+        """End the view change, and schedule removing the subscriptions of the `foreign` key groups, owned by others."""
         assert self._transfer is not None, "no next view"
         self.counters["entries_copied"] += self._transfer.entries
         self.counters["bytes_copied"] += self._transfer.bytes
@@ -323,7 +323,7 @@ class Matcher:
         self._prioritise_leftovers()
 
     def _recover(self, message: Recover) -> None:
-        """Reset to the recovery view, keeping only the subscriptions that this matcher owns in it."""
+        """Install the cluster view sent after a crash, keeping only the subscriptions that this matcher owns in it."""
         view = self._view = view_of(message)
         self._recovered = view.epoch
         self._transfer = None
@@ -343,7 +343,7 @@ class Matcher:
     # Publications
 
     def _only_mine(self, epoch: int, copy: int, hits: Hits) -> Hits:
-        """Filter the hits down to the subscriptions that this matcher owns in the given epoch and copy."""
+        """Keep only the matches of subscriptions that this matcher owns in view `epoch` and replica set `copy`."""
         assert self._view is not None, "a publication before a view"
         view = self._view
         if epoch != view.epoch:
@@ -384,11 +384,11 @@ class Matcher:
         return out
 
     def _members_among(self, hits: Hits) -> dict[int, GroupMember] | None:
-        """Return the group membership of each shared subscription among the hits, or None if there are none."""
+        """Return the group membership of each matching shared subscription, or None if there are none."""
         return {one: self._members[one] for one in sorted(self._members.keys() & hits.ids().tolist())} or None
 
     def _answer(self, publications: DecodedBatch, hits: Hits, ranges: list[int], send_all: bool) -> tuple[int, Columns]:
-        """Return the number of matching publications in these ranges, and the columns of the result message.
+        """Return how many publications match in these ranges of the batch, and the result message's packed fields.
 
         If `send_all` is true, the result includes the payloads of well-formed publications without hits too.
         """
@@ -398,7 +398,7 @@ class Matcher:
 class _Part(NamedTuple):
     exit_point: int
     sequence: int
-    """The exit point's sequence number of the first publication."""
+    """The number of this part's first publication, in the sequence that its exit point uses for ordering."""
     runs: list[Run]
     ranges: list[int]
     """Flattened (start, stop) pairs of indexes into the batch."""

@@ -1,4 +1,4 @@
-"""A matcher's subscriptions in their original encoding, which a key group transfer needs and the index lacks."""
+"""A matcher's subscriptions in their original encoding, kept so that they can be sent to another matcher."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One matcher's side of moving key groups during a view change, from Prepare until Retire or Abort.
+"""One matcher's side of moving key groups (hash buckets of subscriptions) between matchers during scaling.
 
 The transfer is a Chandy-Lamport snapshot of the moving groups. The first Mark from any access point starts the copy. A
 subscription change that arrives on a lane before that lane's Mark belongs to the snapshot, so the source applies and
@@ -44,9 +44,9 @@ from cluster.view.assignment import group_moves
 from cluster.wire.columns import U16, U32, U64, Column
 
 STEP_US = 1000
-"""The processor time budget of one transfer step, chosen so that a publication waits at most 2 ms."""
+"""The processor time for one step of moving subscriptions, chosen so that a publication waits at most 2 ms."""
 EARNED_US, EARNED_US_MOST = 4, 20_000
-"""Extra budget for the next step per matched publication, and its cap.
+"""Extra time that each matched publication adds to the next step of moving subscriptions, and its cap.
 
 An overloaded matcher gets few steps. With a fixed budget it would hand over key groups slowest when it most needs
 relief.
@@ -58,7 +58,7 @@ TAKE_BYTES_PER_US = 10
 """Measured cost of sending (SEND_*) and applying (TAKE_*) a subscription: a fixed time plus a time per byte."""
 WINDOW_ENTRIES = 4096
 ACK_ENTRIES = 256
-"""Number of applied entries per acknowledgement. Each acknowledgement costs the source as much as ten entries."""
+"""A matcher acknowledges received subscriptions in batches of this size, as each ack costs as much as ten of them."""
 CHUNK_ENTRIES = 256
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -66,7 +66,7 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 @dataclass(slots=True)
 class GroupTally:
-    """The count and the XORed digests of a key group's transferred entries, which source and target compare."""
+    """The count and checksum of a key group's transferred subscriptions, which sender and receiver compare."""
 
     count: int = 0
     digest: int = 0
@@ -77,7 +77,7 @@ def _groups_of(entries: list[SubscriptionChange]) -> Column:
 
 
 def _count(tallies: dict[int, GroupTally], entries: list[SubscriptionChange], groups: Column) -> None:
-    """Add one message's entries to the tallies. Each run of entries in the same key group is hashed together."""
+    """Add one message's subscriptions to the count and checksum of their key groups."""
     ends = [*(np.flatnonzero(groups[1:] != groups[:-1]) + 1).tolist(), len(entries)]
     first = 0
     for group, end in zip(groups[[end - 1 for end in ends]].tolist(), ends, strict=True):
@@ -92,13 +92,13 @@ class OutgoingGroups:
     """The progress of sending key groups to one target matcher."""
 
     groups: deque[int] = field(default_factory=deque)
-    """The key groups that have not been started."""
+    """The key groups whose subscriptions have not started to be sent."""
     walking: int = 0
-    """The key group being sent. `subscriptions` holds its remaining ids."""
+    """The key group being sent. `subscriptions` holds the ids of its subscriptions that are still to be sent."""
     subscriptions: deque[int] = field(default_factory=deque)
     tallies: dict[int, GroupTally] = field(default_factory=dict)
     in_flight: int = 0
-    """Number of entries sent but not yet acknowledged."""
+    """Number of subscriptions sent but not yet acknowledged."""
     ended: bool = False
 
     @property
@@ -112,15 +112,15 @@ class IncomingGroups:
     """The progress of receiving key groups from one source matcher."""
 
     entries: deque[tuple[SubscriptionChange, int]] = field(default_factory=deque)
-    """Received entries that are not yet in the index, each with its key group."""
+    """Received subscriptions that are not yet in the index, each with its key group."""
     unacknowledged: int = 0
-    """Number of applied entries not yet acknowledged to the source."""
+    """Number of received subscriptions that are applied, but not yet acknowledged to the sending matcher."""
     tallies: dict[int, GroupTally] = field(default_factory=dict)
     end: GroupsEnd | None = None
 
 
 class GroupTransfer:
-    """Sends and receives the key groups of matcher `slot` for the change from `view` to `after`.
+    """Sends and receives one matcher's subscriptions when the cluster view changes from `view` to `after`.
 
     Args:
         leftovers: Subscriptions in the table that await removal and must not be sent.
@@ -161,13 +161,13 @@ class GroupTransfer:
 
     @property
     def mixes(self) -> bool:
-        """Whether the index may hold subscriptions that this matcher owns in only one of the two views."""
+        """Whether the index may hold subscriptions that this matcher owns in only the old or only the new view."""
         return bool(self.lost or self.sources)
 
     # Incoming messages
 
     def mark(self, access_point: int) -> None:
-        """Handle an access point's Mark. The first Mark starts the copy."""
+        """Handle an access point's snapshot marker (Mark). The first marker starts the transfer of subscriptions."""
         self._begun = True
         self._unmarked.discard(access_point)
 
@@ -183,7 +183,7 @@ class GroupTransfer:
         return [self._send(target, [change]) for target in targets]
 
     def arrived(self, source: int, message: GroupCopy) -> None:
-        """Queue received entries for `step` to apply."""
+        """Queue subscriptions received from another matcher, for `step` to apply."""
         arrival = self._arrivals[source]
         assert arrival.end is None, f"matcher {source} sends more after the end"
         groups = _groups_of(message.entries)
@@ -193,21 +193,21 @@ class GroupTransfer:
         self.entries += len(message.entries)
 
     def ended(self, source: int, message: GroupsEnd) -> None:
-        """Record a source's GroupsEnd, its last message in this transfer."""
+        """Record a sending matcher's last message in this transfer, which carries its checksums."""
         self._arrivals[source].end = message
 
     def taken(self, target: int, count: int) -> None:
-        """Handle a target's acknowledgement of `count` entries, which frees space in the send window."""
+        """Handle a receiving matcher's acknowledgement of `count` subscriptions, which frees send window space."""
         self._departures[target].in_flight -= count
 
     def matched(self, publications: int) -> None:
-        """Increase the next step's time budget after matching this many publications."""
+        """Give the next transfer step more processor time, in proportion to the publications just matched."""
         self._earned_us = min(self._earned_us + EARNED_US * publications, EARNED_US_MOST)
 
     # Transfer steps
 
     def step(self, spent_us: int = 0) -> tuple[list[Instruction], bool]:
-        """Do one time-limited step. Return the messages to send, and whether more work is ready.
+        """Send and apply subscriptions for a limited time. Return the messages to send, and whether more is ready.
 
         `spent_us` is the part of the step's budget that the caller has already used.
         """
@@ -268,7 +268,7 @@ class GroupTransfer:
         return left
 
     def _finish(self, out: list[Instruction]) -> None:
-        """Send GroupsEnd to each finished target, then Ready once all incoming groups are applied and verified."""
+        """Send checksums to each finished receiver, and report readiness once all received data is verified."""
         if self._unmarked or self._reported or self._leftovers.urgent:
             return
         for target, departure in self._departures.items():

@@ -9,11 +9,11 @@ from cluster.messages.base import Message
 
 
 class AskSeen(Message, frozen=True, array_like=True, tag=93, gc=False):
-    """Request the attributes of recent publications. The coordinator forwards it to one matcher of each copy."""
+    """Request the attributes of recent publications. The coordinator forwards it to one matcher per replica set."""
 
 
 class SeenLately(Message, frozen=True, array_like=True, tag=94, gc=False):
-    """A matcher's reply to AskSeen, forwarded by the coordinator. `seen` is a `cluster.language.Seen` in msgpack."""
+    """A matcher's sample of recently published attributes: a `cluster.language.Seen` in msgpack."""
 
     seen: bytes
 

@@ -6,4 +6,4 @@ import msgspec
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, tag_field="message", gc=False):
-    """A message between two processes of the cluster. Each is sent in its own lane frame."""
+    """A message between two processes of the cluster. Each is sent in its own frame on their link (lane)."""

@@ -1,4 +1,4 @@
-"""A view is the agreed, numbered set of slices, with the assignment of key groups to matchers.
+"""A view is the agreed, numbered list of broker processes (slices), and which matcher owns which subscriptions.
 
 view          the view, the matcher grid, and the hash from subscriptions to key groups
 assignment    reassigns key groups when matchers are added, removed or lost

@@ -1,4 +1,4 @@
-"""Assigns key groups evenly to matchers, moving as few groups as possible.
+"""Assigns key groups (hash buckets of subscriptions) evenly to matchers, moving as few groups as possible.
 
 All copies are partitioned identically, so a dead matcher has an exact counterpart in every other copy. The arguments
 `before`, `after` and `owners` have the format of `View.owners`.
@@ -16,7 +16,7 @@ from cluster.view.view import KEY_GROUPS, tables_of
 from cluster.wire.columns import U16, Column, u16
 
 Grid = list[list[int]]
-"""For each copy, the slots of its matchers, ascending."""
+"""For each replica set (copy) of the matcher layer, the slots of its matchers, ascending."""
 
 
 class GroupMove(NamedTuple):
@@ -29,7 +29,7 @@ class GroupMove(NamedTuple):
 
 @lru_cache(maxsize=4)
 def group_moves(before: bytes, after: bytes) -> tuple[GroupMove, ...]:
-    """Return one move for each new holder of each key group, ascending by group."""
+    """Return the key group transfers that turn assignment `before` into `after`, ascending by group."""
     former, tables = tables_of(before), tables_of(after)
     moves: list[GroupMove] = []
     for index, table in enumerate(tables):
@@ -40,12 +40,12 @@ def group_moves(before: bytes, after: bytes) -> tuple[GroupMove, ...]:
 
 
 def moved_groups(before: bytes, after: bytes) -> list[int]:
-    """Return the key groups that get a new holder, ascending."""
+    """Return the key groups that some matcher must receive to turn assignment `before` into `after`, ascending."""
     return list(dict.fromkeys(move.group for move in group_moves(before, after)))
 
 
 def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
-    """Spread one copy's key groups evenly over these matchers, moving as few groups as possible."""
+    """Spread the key groups evenly over these matchers of one replica set, moving as few groups as possible."""
     slots = sorted(matchers)
     owners = u16(before).astype(np.int64)
     homeless = np.flatnonzero(~np.isin(owners, slots))
@@ -63,7 +63,7 @@ def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
 
 
 def starting_tables(before: bytes, grid: Grid) -> Column:
-    """Return the existing owner table that each copy of the grid starts from.
+    """For each wanted matcher replica set, return the existing key group assignment that it starts from.
 
     A copy starts from the table in which its matchers own the most groups. A copy with only new matchers starts from an
     unused table if there is one.
@@ -81,7 +81,7 @@ def starting_tables(before: bytes, grid: Grid) -> Column:
 
 
 def arrange(before: bytes, grid: Grid) -> bytes:
-    """Return the owner tables for a grid of equally sized copies, moving few key groups."""
+    """Assign the key groups to the matchers of each equally sized replica set in `grid`, moving few groups."""
     starts = starting_tables(before, grid)
     first = reassign(starts[0].tobytes(), grid[0])
     others = (_alike(u16(first), grid[0], start, slots) for start, slots in zip(starts[1:], grid[1:], strict=True))
@@ -89,7 +89,7 @@ def arrange(before: bytes, grid: Grid) -> bytes:
 
 
 def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int]) -> bytes:
-    """Map the model's partitions to `slots`, giving each slot the partition that it overlaps most in `start`."""
+    """Partition a replica set's `slots` like `model`, giving each matcher the partition it already holds most of."""
     pairs, counts = np.unique(model.astype(np.int64) << 16 | start, return_counts=True)
     free = dict.fromkeys(slots)
     counterparts: dict[int, int] = {}
@@ -105,7 +105,7 @@ def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int
 
 
 def fail_over(owners: bytes, dead: Collection[int], empty: Collection[int]) -> tuple[bytes, list[int]]:
-    """Reassign the key groups of dead matchers to their holders in other copies.
+    """Reassign the key groups of dead matchers to the matchers that hold replicas of them.
 
     Matchers in `empty` have also lost their subscriptions, and cannot take over. Returns the new owner tables and the
     dead matchers removed from them. A dead matcher stays, and must be rebuilt, if any of its groups has no intact

@@ -1,4 +1,4 @@
-"""Chooses the slices that a message passes through.
+"""Chooses the access point, matchers and exit point that a message passes through.
 
 A client session uses one access point, which keeps its publications and subscription changes in order. A publisher's
 name determines its exit point, which orders and deduplicates its publications whichever path they took.
@@ -20,7 +20,7 @@ def access_point_of(view: View, client: int) -> int:
 
 
 def copy_of(view: View, access_point: int, client: int) -> int:
-    """Return the index of the copy that matches a client's publications in a view with several access points.
+    """Return which matcher replica set (copy) gets a client's publications, when there are several access points.
 
     Each access point uses an equal, contiguous range of the serving copies, so that its batches split into few parts.
     Fibonacci hashing spreads consecutive clients evenly over that range.

@@ -1,4 +1,4 @@
-"""The view: the agreed, numbered set of slices, and the assignment of key groups to matchers.
+"""The cluster view: the agreed, numbered list of broker processes, and which matcher owns which subscriptions.
 
 A subscription's id hashes to one of 4096 key groups. The number comes from Megaphone (arXiv 1812.01371), where up to
 2**12 bins added no overhead and 2**16 did.
@@ -43,7 +43,7 @@ _MASK = (1 << 64) - 1
 
 
 def key_group(subscription: int) -> int:
-    """Return a subscription's key group: the top 12 bits of SplitMix64, which scatters consecutive ids."""
+    """Return a subscription's key group (hash bucket): the top 12 bits of the SplitMix64 hash of its id."""
     z = subscription + 0x9E3779B97F4A7C15 & _MASK
     z = (z ^ z >> 30) * 0xBF58476D1CE4E5B9 & _MASK
     z = (z ^ z >> 27) * 0x94D049BB133111EB & _MASK
@@ -59,13 +59,13 @@ def key_groups(subscriptions: Column) -> Column:
 
 
 def even_owners(matchers: Sequence[int]) -> bytes:
-    """Return an assignment of all key groups to these slots, balanced within one group; uint16 per group."""
+    """Assign all key groups evenly to these matchers, and return each group's matcher slot as uint16."""
     slots = np.array(sorted(matchers), columns.U16)
     return slots[np.arange(KEY_GROUPS) * len(slots) // KEY_GROUPS].tobytes()
 
 
 def tables_of(owners: bytes) -> Column:
-    """Return the owners of a view as a read-only matrix, with a row for each copy and a column for each key group."""
+    """Return `View.owners` as a read-only matrix of matcher slots: a row per replica set, a column per key group."""
     return columns.u16(owners).reshape(-1, KEY_GROUPS)
 
 
@@ -75,21 +75,21 @@ class MatcherCopy:
     def __init__(self, table: Column) -> None:
         counts = np.bincount(table)
         self.owners = table.tobytes()
-        """The slot that owns each key group, as uint16."""
+        """The slot of the matcher that owns each key group (hash bucket of subscriptions), as uint16."""
         self.matchers: list[int] = np.flatnonzero(counts).tolist()
-        """The slots that own a key group, ascending."""
+        """The slots of the matchers that own at least one key group, ascending."""
         self.peers = tuple(Peer(MATCHER, slot) for slot in self.matchers)
         self.group_counts = {slot: int(counts[slot]) for slot in self.matchers}
 
 
 @dataclass(frozen=True)
 class View:
-    """The cluster's members in one epoch. Each layer has at least one slot, and slots are in ascending order."""
+    """One numbered version (epoch) of the cluster's membership. Each layer has at least one process, in slot order."""
 
     epoch: Epoch
     members: tuple[Member, ...]
     owners: bytes
-    """The concatenated owner tables of all copies; see `tables_of`."""
+    """Which matcher owns each key group: one table per replica set (copy), concatenated; see `tables_of`."""
     connection_points: tuple[int, ...] = field(init=False)
     access_points: tuple[int, ...] = field(init=False)
     matchers: tuple[int, ...] = field(init=False)
@@ -111,7 +111,7 @@ class View:
         return self._by_peer.get(peer)
 
     def peers(self, layer: str) -> tuple[Peer, ...]:
-        """Return the slices of a layer, ascending by slot."""
+        """Return the processes of a layer, ascending by slot."""
         return self._peers[layer]
 
     def slots(self, layer: str) -> tuple[int, ...]:
@@ -125,7 +125,7 @@ class View:
         return by_layer[layer]
 
     def install(self) -> Install:
-        """Return the Install message for this view."""
+        """Return the message that installs this cluster view in a broker process."""
         return Install(self.epoch, list(self.members), self.owners)
 
     @cached_property
@@ -138,12 +138,12 @@ class View:
 
     @cached_property
     def copies(self) -> tuple[MatcherCopy, ...]:
-        """All matcher copies, each of which can match a whole batch."""
+        """All replica sets (copies) of the matcher layer. Each holds every subscription, so can match a batch alone."""
         return tuple(MatcherCopy(table) for table in tables_of(self.owners))
 
     @cached_property
     def serving(self) -> tuple[int, ...]:
-        """The indexes of the copies that batches are sent to, ascending. No two of them share a matcher.
+        """The ascending indexes of the matcher replica sets (copies) that get publications. No two share a matcher.
 
         A copy that is being filled, or has borrowed a matcher, is left out: it would overload the matchers it shares.
         """
@@ -157,12 +157,12 @@ class View:
 
     @property
     def serving_matchers(self) -> list[list[int]]:
-        """For each serving copy, the slots of its matchers."""
+        """For each matcher replica set (copy) that gets publications, the slots of its matchers."""
         return [self.copies[index].matchers for index in self.serving]
 
     @cached_property
     def partitions(self) -> tuple[tuple[int, ...], ...]:
-        """For each partition, the slots of its matchers in the serving copies."""
+        """For each partition of the subscriptions, the slots of the matchers that serve it, one per replica."""
         slots = [slot for matchers in self.serving_matchers for slot in matchers]
         count = len(self.serving_matchers[0])
         return tuple(tuple(slot for slot in slots if self.partition_of(slot) == number) for number in range(count))
@@ -176,7 +176,7 @@ class View:
         return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
 
     def is_filling(self, matcher: int) -> bool:
-        """Return whether the matcher receives no batches because its copy is still being filled."""
+        """Return whether the matcher gets no publications yet, because its replica set is still being filled."""
         copies = [index for index, copy in enumerate(self.copies) if matcher in copy.group_counts]
         return bool(copies) and set(copies).isdisjoint(self.serving)
 
@@ -199,7 +199,7 @@ class View:
         return np.flatnonzero(self.held_by(matcher)).tolist()
 
     def holds_more(self, matcher: int, copy: int) -> bool:
-        """Return whether the matcher holds key groups that it does not own in this copy."""
+        """Return whether the matcher also holds key groups for a replica set other than `copy`."""
         return len(self.copies) > 1 and self._held_counts[matcher] > self.copies[copy].group_counts[matcher]
 
     @cached_property
@@ -212,7 +212,7 @@ class View:
 
 
 def view_of(message: Install | Prepare | Recover) -> View:
-    """Return the view in a message. The result is cached, so that a state machine and its wrapper share it."""
+    """Return the cluster view in a message. It is cached, so that a state machine and its wrapper share it."""
     return _view(message.epoch, tuple(message.members), message.owners)
 
 
@@ -222,7 +222,7 @@ def _view(epoch: int, members: tuple[Member, ...], owners: bytes) -> View:
 
 
 def first_view(members: Iterable[Member], copies: int = 1) -> View:
-    """Return the view of epoch 1. Consecutive matchers form a copy, with the key groups spread evenly."""
+    """Return a new cluster's first view. Consecutive matchers form a replica set and share the key groups evenly."""
     known = tuple(sorted(members, key=lambda member: member.peer))
     slots = [member.slot for member in known if member.layer == MATCHER]
     size = len(slots) // copies
