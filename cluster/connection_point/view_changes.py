@@ -1,4 +1,4 @@
-"""Applies the coordinator's view changes and recoveries to a connection point.
+"""Applies the coordinator's changes of the cluster membership (view), and its recoveries, to a connection point.
 
 A view change affects client traffic only if it adds or removes access points. From Commit on, each client's traffic
 then goes to its new access point. A Switch marker on every lane to an access point lets the later layers preserve the
@@ -30,7 +30,7 @@ from cluster.view.routing import access_point_of
 
 
 class ViewChanges:
-    """Updates `Membership`, and notifies the parts that a new view or a recovery affects."""
+    """Updates the cluster membership view, and notifies the parts that a new view or a recovery affects."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -38,24 +38,24 @@ class ViewChanges:
         self._table = parts.table
         self._out = parts.out
         self.recovered = 0
-        """The epoch of the last Recover. Acknowledgements from earlier epochs are ignored."""
+        """The cluster view number (epoch) of the last recovery. Acknowledgements from before it are ignored."""
 
     def install(self, view: View) -> None:
-        """Install the first view."""
+        """Adopt the first cluster membership view that the coordinator sends."""
         self._membership.view = view
         self._view_changed()
         self._rebind(view)
         self._parts.channel.view_changed()
 
     def prepare(self, view: View) -> None:
-        """Record the next view, which takes effect on Commit."""
+        """Record the next cluster membership view, which takes effect when the coordinator commits it."""
         self._membership.next = view
         self._parts.channel.view_changed()
         self._view_changed()
         self._parts.client_departure.view_change()
 
     def commit(self, epoch: int) -> None:
-        """Switch to the prepared view, and reroute client traffic if its access points differ."""
+        """Switch to the prepared cluster view, and reroute client traffic if its access points differ."""
         assert self._membership.view is not None, "a second view before a first"
         former = view = self._membership.view
         if self._membership.next is not None and self._membership.next.epoch == epoch:
@@ -71,18 +71,18 @@ class ViewChanges:
         self._view_changed()
 
     def abort(self, epoch: int) -> None:
-        """Discard the prepared view."""
+        """Discard the prepared cluster view, because the coordinator has aborted the change."""
         self._membership.next = None
         self._view_changed()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
     def _rebind(self, view: View) -> None:
-        """Route each session's traffic through its access point in this view."""
+        """Route each session's traffic through the access point that this cluster view assigns to it."""
         for session in self._table.sessions.values():
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, session.key))
 
     def _view_changed(self) -> None:
-        """Notify the parts that depend on the current or the next view."""
+        """Notify the parts that depend on the current or the next cluster membership view."""
         self._parts.initial_delivery.look_about()
         self._parts.client_departure.see_emptied()
 

@@ -34,9 +34,9 @@ class SessionRules:
     successor: int | None = None
     """The session that the client is migrating to."""
     are_stopped: bool = False
-    """Whether the rules have stopped because their state was sent to the successor."""
+    """Whether the rules have stopped because their state was sent to the client's new session."""
     _lately: Sequences = field(default_factory=dict)
-    """Watermarks of the publishers matched since `_since_ms`; `_earlier` has those of the period before.
+    """The last sequence of each publisher matched since `_since_ms`; `_earlier` has those of the period before.
 
     The connection point's own watermarks would be too large to migrate, as they cover all clients' publishers.
     """
@@ -44,7 +44,7 @@ class SessionRules:
     _since_ms: int = 0
 
     def note(self, runs: Iterable[tuple[str, int, int]], watermarks: Watermarks, now_ms: int) -> None:
-        """Record the current watermarks of the publishers in these runs."""
+        """Record the last sequence number received from each publisher of these publication batches (runs)."""
         if now_ms - self._since_ms > REMEMBERED_MS:
             self._earlier, self._lately, self._since_ms = self._lately, {}, now_ms
         for run in runs:

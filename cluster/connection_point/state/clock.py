@@ -10,6 +10,6 @@ class Clock:
     """The time of the latest event. Only code that receives an event sets it."""
 
     now_ms: int = 0
-    """Monotonic time of the last Tick; 0 before the first."""
+    """Monotonic time of the last timer event (Tick); 0 before the first."""
     time_us: int = 0
     """Approximate wall-clock time in microseconds since 1970. Client reads set it, and each Tick advances it."""

@@ -9,12 +9,12 @@ from cluster.view import View
 
 @dataclass(slots=True)
 class Membership:
-    """The connection point's slot and its views of the cluster. Only `ViewChanges` writes to it."""
+    """The connection point's own number (slot) and its cluster membership views. Only `ViewChanges` writes to it."""
 
     slot: int
     view: View | None = None
-    """The current view; None until the coordinator installs the first one."""
+    """The current cluster membership view; None until the coordinator installs the first one."""
     next: View | None = None
-    """The view that is prepared and not yet committed."""
+    """The next cluster membership view, which the coordinator has announced but not yet committed."""
     recovering: bool = False
-    """True from Recover to Resume. Meanwhile, access points are sent only the subscriptions that Rebuild requests."""
+    """Whether the cluster is recovering from a failure. Client requests are not forwarded meanwhile."""

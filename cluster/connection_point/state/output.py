@@ -1,4 +1,4 @@
-"""The buffer of instructions that a connection point returns to its shell."""
+"""The buffer of I/O instructions that a connection point's state machine returns to the code that runs it."""
 
 from __future__ import annotations
 

@@ -17,4 +17,4 @@ class ClientTable:
     by_client_id: dict[str, Session] = field(default_factory=dict)
     """The sessions that have a connection."""
     touched: dict[int, Session] = field(default_factory=dict)
-    """Sessions, by number, that may have frames to send. `NotificationWriter` flushes them at the end of the round."""
+    """Sessions, by number, that may have frames to send. They are flushed after each batch of events."""

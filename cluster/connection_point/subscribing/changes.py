@@ -37,21 +37,21 @@ from cluster.view.routing import access_point_of
 
 CHANGES_IN_FLIGHT = 1024
 CHANGE_BYTES_IN_FLIGHT = 128 << 10
-"""Limits on unconfirmed changes: their number, and the bytes of normal forms they add or remove (one may overshoot).
+"""Limits on the subscription changes that await the matchers' confirmation: their number and their filter bytes.
 
 A matcher takes about 4 ms to add 100 kB and 3 ms to remove it, and matches no publications meanwhile.
 """
 REMOVALS_IN_FLIGHT = 500
 REMOVAL_BYTES_IN_FLIGHT = 64 << 10
-"""Limits on the number and bytes of unconfirmed removals for departed clients, about 5 ms of a matcher's time.
+"""Limits on the number and bytes of unconfirmed subscription removals for departed clients (5 ms at a matcher).
 
 They leave capacity for the requests of connected clients.
 """
 REPLAYED_AT_ONCE = 500
-"""The number of changes that a recovery resends per batch, about 10 ms of a matcher's time."""
+"""The number of subscription changes that a recovery resends per batch, about 10 ms of a matcher's time."""
 REPLAYED_IN_FLIGHT = 4000
 REPLAYED_BYTES_IN_FLIGHT = 1 << 20
-"""Limits on the number and bytes of resent changes that are unconfirmed.
+"""Limits on the number and bytes of subscription changes that a recovery has resent and are not yet confirmed.
 
 A new matcher that received seconds of work at once would miss its heartbeats, and be declared dead.
 """
@@ -124,7 +124,7 @@ class Changes:
         self._unsent: list[tuple[Peer, list[SubscriptionChange]]] = []
         """Changes made during a recovery, to be sent when it ends."""
         self.replay: ChangeReplay | None = None
-        """The current recovery's retransmission, until all of it is confirmed."""
+        """The subscription changes that the current recovery is resending; None once all are confirmed."""
 
     @property
     def full(self) -> bool:
@@ -160,8 +160,8 @@ class Changes:
         return change
 
     def renew(self, session: Session, number: int, normal_form: bytes) -> int:
-        """Update an open subscription's normal form if it differs. Return the number of the change that set that
-        form.
+        """Send an open subscription's normalised filter to the matchers if it has changed. Return the number of the
+        change that carries this filter.
         """
         change = session.subscriptions.held[number]
         if normal_form != change.normal_form:
@@ -286,7 +286,7 @@ class Changes:
         self.report_if_rebuilt()
 
     def report_if_rebuilt(self) -> None:
-        """Send Rebuilt to the coordinator once all resent changes are confirmed."""
+        """Report to the coordinator (Rebuilt message) once the matchers have confirmed all resent changes."""
         if self.replay is not None and self.replay.done:
             assert self._membership.view is not None, "rebuilt without a view"
             self.replay = None

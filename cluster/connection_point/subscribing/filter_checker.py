@@ -45,7 +45,7 @@ class FilterChecker:
         """When the pending request for statistics was sent; None if there is none."""
 
     def check(self, session: Session, frame: frames.CheckFit) -> int:
-        """Handle a CheckFit request, fetching statistics if needed. Return the estimated CPU time in microseconds."""
+        """Check a filter against recent publications' attributes. Return the estimated CPU time in microseconds."""
         if not session.permission.unrestricted_receive:
             reason = "only users who may receive everything can check a filter against recent publications"
             self._out.write(session, frames.Refused(frame.request, "permission", reason, None, None))

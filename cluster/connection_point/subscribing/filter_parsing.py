@@ -54,7 +54,7 @@ class FilterParsing:
         return self._job(session, FilterTask(text, session.permission, self._limits))
 
     def definition(self, session: Session, frame: Define) -> FilterJob[ParsedDefinition]:
-        """Return the parse job for a client's next Define frame. The job is cached until `forget`."""
+        """Return the parse job for a client's next request to define a condition. It is cached until `forget`."""
         return self._job(session, DefinitionTask(frame, session.permission, self._limits))
 
     def _job(self, session: Session, task: Task) -> FilterJob[Any]:
@@ -64,7 +64,7 @@ class FilterParsing:
         return job
 
     def must_wait(self, session: Session, job: FilterJob[Any], text: str) -> bool:
-        """Return whether a client's next frame must wait for the worker, and record the blocking job for `holds`."""
+        """Return whether a client's next frame must wait for the worker process, and record the job it waits for."""
         if self.is_ready(job, text):
             self._awaited.pop(session.connection, None)
             return False
@@ -90,7 +90,7 @@ class FilterParsing:
         return False
 
     def allowance_cost(self, cost_us: int) -> int:
-        """Return how much of a filter's CPU time to charge to its client's scheduling allowance.
+        """Return how much of a filter's CPU time to charge to its client's processing time budget.
 
         With a worker, the charge is capped at one turn. A larger debt would make the connection point run empty rounds.
         """

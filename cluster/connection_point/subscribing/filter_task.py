@@ -32,18 +32,18 @@ class ParsedSubscription(NamedTuple):
     """The result of parsing and normalising a subscription's text."""
 
     merges: int
-    """The CPU cost of normalisation, in conjunction merges. It is set even if the filter was rejected."""
+    """The CPU cost of normalising the filter, as the number of `and` clauses merged. Also set if it was rejected."""
     error: FilterError | None = None
     """Why the subscription was rejected. If set, the following fields are empty."""
     filter: str = ""
-    """The text before the rule."""
+    """The filter part of the subscription's text, before any rule."""
     rule: Query | None = None
     normal_form: bytes = b""
     """The encoded filter for the matchers; empty if it has `$names`, because it then depends on the client's
     context.
     """
     shared: Definition | None = None
-    """The condition that runs a `shared` rule. If set, `filter` is the whole text and `rule` is None."""
+    """The definition of a `shared` rule, which runs once for all subscribers. If set, `filter` is the whole text."""
     template: Tree | None = None
     """The filter's tree, including any `$names`; None for a shared rule."""
 
@@ -75,7 +75,7 @@ class FilterTask(NamedTuple):
 
 
 class NormalisedTree(NamedTuple):
-    """The result of a TreeTask: the CPU cost in merges, and either an error or the encoded normal form."""
+    """The result of normalising a filter tree: its CPU cost, and either an error or the encoded normal form."""
 
     merges: int
     error: FilterError | None = None
@@ -101,7 +101,7 @@ class TreeTask(NamedTuple):
 
 
 class ParsedDefinition(NamedTuple):
-    """The result of a DefinitionTask: the CPU cost in merges, and either an error or the parsed definition."""
+    """The result of parsing a named rule's definition: its CPU cost, and either an error or the definition."""
 
     merges: int
     error: FilterError | RefusedError | None = None
@@ -109,7 +109,7 @@ class ParsedDefinition(NamedTuple):
 
 
 class DefinitionTask(NamedTuple):
-    """A task that validates a Define request under a user's permission."""
+    """A task that validates a request to define, remove or list named rules (conditions), under a user's permission."""
 
     frame: Define
     permission: Permission
@@ -154,8 +154,8 @@ class FilterJob(Generic[Result]):
         return self.result
 
     def take(self) -> Result:
-        """Return the result like `peek`, and on the first call charge the task's CPU cost to `Work`, wherever it
-        ran.
+        """Return the task's result, running it now if necessary. The first call adds the task's CPU cost to the `Work`
+        counter, even if the worker process ran it.
         """
         if self.result is not None and not self._is_counted:
             Work.merges += self.result.merges

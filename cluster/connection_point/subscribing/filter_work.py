@@ -21,7 +21,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.users.budgets import Bucket
 
 MERGE_US: Final = 6
-"""Estimated CPU time of one conjunction merge during normalisation, in microseconds."""
+"""Estimated CPU time to merge two `and` clauses while normalising a filter, in microseconds."""
 BURST_S: Final = 25
 """The burst size of a user's filter budget, in seconds of its rate. A client opens all its subscriptions on connecting.
 
@@ -32,7 +32,7 @@ COSTLY_US_PER_S: Final = 50_000
 COSTLY_BURST_US: Final = 125_000
 """The burst size of the anonymous clients' filter budget: about ten of the largest normal forms."""
 LONG: Final = 100
-"""An anonymous client waits for the budget only if its filter has more characters than this."""
+"""An anonymous client is throttled for its parsing time only if its filter has more characters than this."""
 
 
 class FilterWork:

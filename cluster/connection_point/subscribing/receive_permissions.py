@@ -45,8 +45,8 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 RENEWED_AT_ONCE = 10
 RENEWED_BYTES = 10_000
-"""Maximum number and bytes of normal forms recomputed per round, about 1 ms of work. The last one may exceed the
-bytes.
+"""Maximum number and bytes of filters recomputed per scheduling round after a permission change, about 1 ms of work.
+The last filter may exceed the bytes.
 """
 RENEWALS_IN_FLIGHT = 200
 """Maximum unconfirmed updates caused by permission changes. The remaining capacity is left for client requests."""
@@ -81,7 +81,7 @@ class ReceivePermissions:
         self._waiting: deque[Session] = deque()
         """Sessions that still have subscriptions to update."""
         self._in_flight: dict[int, tuple[Session, Guard | None]] = {}
-        """The unconfirmed changes by number, each with its session and the guard that waits for it."""
+        """The unconfirmed subscription updates by number, each with its session and the interim permission check."""
         self._is_reported = True
         """Whether the coordinator has been notified that the current users file is in effect here."""
         self.renewed_shared = False
@@ -240,7 +240,7 @@ class ReceivePermissions:
         return form
 
     def _await(self, session: Session, change: int) -> None:
-        """Keep the session's guard in place until the matchers have confirmed this change."""
+        """Keep checking the session's notifications against its permission until the matchers confirm this change."""
         if change in self._changes.in_flight and self._in_flight.get(change) != (session, session.guard):
             self._in_flight[change] = session, session.guard
             if session.guard is not None:
@@ -258,7 +258,7 @@ class ReceivePermissions:
         self._report_if_applied()
 
     def _check_renewed(self, session: Session, guard: Guard | None) -> None:
-        """Once the matchers have all of a session's new normal forms, exempt later publications from its guard."""
+        """Once the matchers enforce a session's new permission, stop checking later publications against it here."""
         if session.subscriptions.outdated:
             return
         if guard is session.guard and guard is not None and not guard.unanswered and not guard.stays:

@@ -1,4 +1,4 @@
-"""Selects the valid publications for a new subscription. Each is delivered once, before any live notification.
+"""Selects the retained publications for a new subscription. Each is delivered once, before any live notification.
 
 Once the matchers have the subscription, its connection point queries all connection points, including itself. Earlier
 publications are in the results and later ones are matched live, so there is no gap. Results arrive in pages sorted by
@@ -37,7 +37,7 @@ Origin = tuple[str, int]
 
 @dataclass(slots=True)
 class PartialAnswer:
-    """The progress of a paginated search at one connection point."""
+    """The progress of a paginated search for retained publications at one connection point."""
 
     after: Key | None
     """The key after which the next page starts."""
@@ -48,16 +48,16 @@ class PartialAnswer:
 
 
 class Initial:
-    """The merge and deduplication state for delivering valid publications to one new subscription."""
+    """The merge and deduplication state for delivering retained publications to one new subscription."""
 
     def __init__(self, number: int, normal_form: bytes) -> None:
         self.number = number
         self.normal_form = normal_form
         self.upto: Key | None = None
-        """The merge position: all publications up to this key have been processed."""
+        """All retained publications up to this (publisher, instance, sequence) have been processed."""
         self.asking = False
         self.live_has_gaps = False
-        """Whether live matching may have missed publications because of a context change, so no result is skipped."""
+        """Whether live matching may have missed publications as `$name` values changed, so none may be skipped."""
         self.parts: dict[int, PartialAnswer] = {}
         self._ended = False
         self._live_from: dict[Origin, int] = {}
@@ -66,7 +66,7 @@ class Initial:
         self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
 
     def ask(self, slots: Iterable[int], floors: Mapping[int, int] = MappingProxyType({})) -> None:
-        """Start or restart the search after `upto` at these connection points.
+        """Start or restart the search for retained publications at these connection points, continuing after `upto`.
 
         Args:
             floors: By slot, the version below which all replacements are complete.
@@ -85,11 +85,11 @@ class Initial:
         ]
 
     def queries(self) -> list[int]:
-        """Return the ids of the pending requests."""
+        """Return the ids of the pending requests for pages of retained publications."""
         return [part.query for part in self.parts.values() if part.query is not None]
 
     def found(self, slot: int, publications: list[ValidPublication], upto: Key | None, *, ended: bool) -> None:
-        """Buffer a page of results from a connection point."""
+        """Buffer a page of retained publications from a connection point."""
         part = self.parts[slot]
         part.query = None
         part.buffer.extend(publications)
@@ -98,13 +98,13 @@ class Initial:
 
     @property
     def over(self) -> bool:
-        """Whether all results have been received and consumed."""
+        """Whether all matching retained publications have been received and consumed."""
         return self.asking and all(part.ended and not part.buffer for part in self.parts.values())
 
     def take(
         self, most: int, most_bytes: int, wanted: Callable[[ValidPublication], bool] | None = None
     ) -> tuple[list[ValidPublication], list[ValidPublication]]:
-        """Return the next publications to deliver, and those skipped because they arrive as live notifications.
+        """Return the next retained publications to deliver, and those skipped because they also arrive live.
 
         Args:
             wanted: A final filter. A publication that it rejects may still be delivered live.
@@ -155,7 +155,7 @@ class Initial:
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
 
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
-        """Restore the result of `given` after a restart. The caller also sets `upto` and calls `came_live`."""
+        """After a restart, restore the list of delivered retained publications that may still arrive live."""
         for publisher, instance, sequences in given:
             self._given[publisher, instance] = set(sequences)
 
@@ -164,14 +164,14 @@ class Initial:
         self._live_from.setdefault(origin, sequence)
 
     def end(self) -> None:
-        """Record that initial delivery finished before a restart."""
+        """Record that the delivery of retained publications finished before a restart."""
         self.asking = self._ended = True
         self.parts = {}
 
     # Live notifications --------------------------------------------------------------------------------------------
 
     def admits(self, origin: Origin, sequence: int) -> bool:
-        """Return False for a live notification that was already delivered as a valid publication.
+        """Return False for a live notification that was already delivered as a retained publication.
 
         Call this in each publisher's sequence order.
         """
@@ -183,7 +183,7 @@ class Initial:
         return True
 
     def prune(self, came: Any) -> bool:
-        """Drop the deduplication entries that live traffic has passed; return whether any remain.
+        """Stop tracking the retained publications that can no longer arrive live; return whether any remain.
 
         Call this only after initial delivery has finished.
 
@@ -206,7 +206,7 @@ def _key(publication: ValidPublication) -> Key:
 
 
 def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
-    """Return the live notifications without the matches already delivered as valid publications."""
+    """Return the live notifications without the matches already delivered as retained publications."""
     runs = columns.unpack(columns.UINT32, chunk.run)
     sequences = columns.unpack(columns.UINT64, chunk.sequence)
     matches = columns.unpack(columns.UINT32, chunk.matches)
@@ -224,7 +224,7 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
 
 
 def frame_of(number: int, publications: list[ValidPublication], *, last: bool) -> NotifyValid:
-    """Build the NotifyValid frame for the subscription with this number."""
+    """Build the frame that delivers retained publications to the subscription with this number."""
     runs: dict[tuple[str, int, int], int] = {}
     run = [runs.setdefault((one.publisher, one.instance, one.time_us), len(runs)) for one in publications]
     return NotifyValid(

@@ -1,4 +1,4 @@
-"""Delivers the currently valid publications to new subscriptions that request them.
+"""Delivers the retained (valid) publications to new subscriptions that request them.
 
 The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
 session they go into its queue, which preserves that order even while the client is offline.
@@ -27,14 +27,14 @@ from cluster.messages import ValidPublication
 from cluster.wire.sequences import Watermarks
 
 SERVED_AT_ONCE = 16
-"""Maximum concurrent initial deliveries per session. Each may buffer one page from every connection point."""
+"""Maximum subscriptions per session that fetch retained publications at once. Each may buffer a page per peer."""
 
 FORGETTING_MS = 20_000
-"""The time in which `forget_given` visits every session once."""
+"""The period in which every session's record of delivered retained publications is pruned once."""
 
 
 class InitialDelivery:
-    """Delivers valid publications to the subscriptions in `session.subscriptions.serving`."""
+    """Delivers retained publications to the new subscriptions that are waiting for them."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class InitialDelivery:
         self._folds = folds
 
     def look_about(self) -> None:
-        """Set the connection points to query: those in the current or the next view."""
+        """Set the connection points to search for retained publications: those in the current or next cluster view."""
         slots: set[int] = set()
         for view in (self._membership.view, self._membership.next):
             if view is not None:
@@ -68,7 +68,7 @@ class InitialDelivery:
         self._validity.view(slots)
 
     def find(self) -> None:
-        """Advance the searches, wake the sessions that have new results, and reply to finished unpublish requests."""
+        """Advance the searches for retained publications, wake sessions with results, and answer unpublish requests."""
         self._validity.step()
         if self._validity.found:
             found, self._validity.found = self._validity.found, set()
@@ -84,7 +84,7 @@ class InitialDelivery:
                     self._out.write(connection.session, answer)
 
     def give(self, number: int, session: Session) -> None:
-        """Write valid publications to the client while it has credit, and request further pages."""
+        """Write retained publications to the client while it has credit, and request further pages."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
             while room := session.outbox.flight.credit:
@@ -114,7 +114,7 @@ class InitialDelivery:
                 self._validity.ask_more(number, initial)
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
-        """Add valid publications to a durable session's queue while it has capacity, and request further pages."""
+        """Add retained publications to a durable session's queue while it has capacity, and request further pages."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
             if self._queue_some(session, durable, initial):
@@ -128,7 +128,7 @@ class InitialDelivery:
                 self._validity.ask_more(number, initial)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
-        """Queue the buffered results; return whether the subscription's initial delivery is complete."""
+        """Queue the buffered retained publications; return whether the subscription now has all of them."""
         while not initial.over and durable.accepts_valid(initial.number):
             given, passed = initial.take(PIECE, self._limits.frame_bytes // 2, _wanted(session, initial))
             if not given and not passed:
@@ -150,7 +150,7 @@ class InitialDelivery:
         return initial.over
 
     def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
-        """Raise the watermarks to the settled publications, so that retransmissions are dropped; return the origins."""
+        """Mark fully delivered publications as seen, so that retransmissions are dropped. Return their publishers."""
         origins: dict[tuple[str, int], None] = {}
         for one in publications:
             if one.settled:
@@ -159,7 +159,7 @@ class InitialDelivery:
         return origins
 
     def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
-        """Return a function that maps an origin to the last sequence offered to the session live."""
+        """Return a function from (publisher, instance) to the last sequence offered to the session as live traffic."""
         marks = session.queue.marks
         return self._watermarks.upto if marks is None else marks.upto
 
@@ -171,13 +171,13 @@ class InitialDelivery:
                     del session.subscriptions.initials[number]
 
     def forget(self, session: Session, number: int) -> None:
-        """Cancel the searches of a session whose connection has closed."""
+        """Cancel the searches for retained publications of a session whose connection has closed."""
         for initial in session.subscriptions.serving.values():
             self._validity.forget(number, initial)
 
 
 def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
-    """Return the exact filter for a subscription with `$names`, whose search returns a superset of its matches."""
+    """Return the exact test for a filter with `$name` variables, because its search also finds near misses."""
     filters = session.context_filters
     return (
         None

@@ -1,4 +1,4 @@
-"""Keeps one valid publication per replacing key across all publishers and connection points.
+"""Keeps one retained publication per key, such as an MQTT topic, across all publishers and connection points.
 
 Each key is a multi-writer register, after Attiya, Bar-Noy and Dolev (Journal of the ACM 42(1), 1995) and Lynch and
 Shvartsman (FTCS 1997). A publication stays at the connection point that accepted it, and the others delete older
@@ -47,28 +47,28 @@ from cluster.connection_point.valid.valid import Key, ValidPublications
 from cluster.messages import AboutValid, FindKeys, FoundKeys, KeyHolder, ReplacedValid, ReplaceValid
 
 SLOT_BITS = 11
-"""The low bits of a version hold the slot that assigned it. The remaining bits are a counter."""
+"""A retained publication's version is a counter, plus this many low bits for the connection point that set it."""
 CLAIMED_AT_ONCE = 256
 POLL_MS = 1_000
 ASKED_AGAIN = 3
-"""Maximum number of times a claim repeats its query because of concurrent replacements, to prevent starvation."""
+"""How often an attempt to replace a retained publication restarts its query because of concurrent replacements."""
 NOBODY: Key = ("", 0, 0)
-"""The placeholder publication in a claim that withdraws a key."""
+"""The placeholder publication id used when a key's retained publication is withdrawn rather than replaced."""
 
 Permits = Callable[[KeyHolder], bool]
-"""Returns whether a publisher may replace or withdraw this publication."""
+"""Returns whether a publisher may replace or withdraw this retained publication."""
 Deny = Callable[[int, str], None]
-"""Called with the sequence of a publication that is not permitted to replace the current one, and the reason."""
+"""Called with the sequence and the reason when a publication may not replace the retained one under its key."""
 
 
 @dataclass(slots=True)
 class Claim:
-    """An attempt to replace the valid publications under a set of replacing keys."""
+    """An attempt to replace the retained publications under a set of keys, at all connection points."""
 
     number: int
     keys: dict[str, Key]
     source: int | None = None
-    """The slot that is handing the publications over; None for new publications."""
+    """The slot of the departing connection point that hands the publications over; None for new publications."""
     permits: Permits | None = None
     deny: Deny | None = None
     done: Callable[[], None] | None = None
@@ -77,22 +77,22 @@ class Claim:
     asked_ms: int = 0
     waiting: set[int] = field(default_factory=set)
     found: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
-    """By key: (slot, publication) from the FoundKeys replies."""
+    """By key: (slot, publication) of the retained publications that other connection points have reported."""
     decided: dict[str, int] = field(default_factory=dict)
-    """The version assigned to each key; empty while the claim is undecided."""
+    """The version assigned to each key's new publication; empty until all connection points have replied."""
     writing: int = 0
-    """The number of disk writes that must finish before ReplaceValid is sent."""
+    """The number of disk writes that must finish before the peers are asked to delete older versions."""
     is_late: bool = False
     """Whether a key was replaced during the query, so that the permission check needs a new query."""
     again: int = 0
     contested: set[str] = field(default_factory=set)
     """The keys under which another connection point is claiming a later sequence of the same publisher."""
     is_paused: bool = False
-    """Whether the claim waits for a contested key. It polls, because querying at once would flood the relay."""
+    """Whether the attempt waits for a peer to finish with a later publication under the same key. It polls."""
 
 
 class Replacing:
-    """Runs one connection point's claims, and answers the claims of the others.
+    """Runs one connection point's attempts to replace retained publications (claims), and answers those of its peers.
 
     Args:
         number: Returns ascending request ids that no earlier incarnation has used.
@@ -126,16 +126,16 @@ class Replacing:
         self._waiting: dict[int, list[Callable[[], None]]] = {}  # callbacks, by the number of the claim they wait for
         self.now_ms = 0
         self.last = 0
-        """The number of the most recent claim."""
+        """The number of the most recent attempt to replace retained publications (claim)."""
         self.withdrawals = 0
-        """The number of incomplete claims that withdraw a key."""
+        """The number of incomplete attempts to withdraw a key's retained publication."""
 
     def __len__(self) -> int:
         return len(self._claims)
 
     @property
     def floor(self) -> int:
-        """The version below which all claims of this connection point are complete."""
+        """The version below which this connection point has completed all replacements of retained publications."""
         underway = [version for claim in self._claims.values() for version in claim.decided.values()]
         return min(underway, default=(self._count + 1) << SLOT_BITS)
 
@@ -148,7 +148,7 @@ class Replacing:
         deny: Deny | None = None,
         done: Callable[[], None] | None = None,
     ) -> int:
-        """Start a claim for undecided publications in the store; return its number for use with `when`.
+        """Start replacing the retained publications under these keys; return the attempt's number for `when`.
 
         Args:
             done: Called when the claim is complete, even after a recovery.
@@ -163,7 +163,7 @@ class Replacing:
         return number
 
     def restore(self) -> None:
-        """Recreate claims for all restored keys, because any of them may have been incomplete at the crash."""
+        """Repeat the replacement for all restored keys, because any of them may have been incomplete at the crash."""
         holders = self._store.holders()
         for first in range(0, len(holders), CLAIMED_AT_ONCE):
             some = holders[first : first + CLAIMED_AT_ONCE]
@@ -174,7 +174,7 @@ class Replacing:
             self._hear(max(claim.decided.values()))
 
     def when(self, number: int, action: Callable[[], None]) -> None:
-        """Call the action when all claims up to this number are complete, unless a recovery begins before."""
+        """Call the action when all replacements up to this number are complete, unless a recovery begins first."""
         first = next(iter(self._claims), None)
         if first is None or number < first:
             action()
@@ -182,11 +182,11 @@ class Replacing:
             self._waiting.setdefault(number, []).append(action)
 
     def void(self) -> None:
-        """Discard the `when` callbacks at the start of a recovery, after which their requests are retransmitted."""
+        """Discard the callbacks that wait for replacements, since a recovery starts and retransmits their requests."""
         self._waiting.clear()
 
     def begin_anew(self, others: Iterable[int]) -> None:
-        """Set the peers, and send the current request of every incomplete claim again."""
+        """Set the peers, and resend the current request of every incomplete replacement."""
         self._others = tuple(others)
         for claim in list(self._claims.values()):
             if not claim.decided:
@@ -195,7 +195,7 @@ class Replacing:
                 self._replace(claim)
 
     def tick(self, now_ms: int) -> None:
-        """Repeat the queries of paused claims."""
+        """Repeat the queries of the replacements that are waiting for another connection point's replacement."""
         self.now_ms = now_ms
         for claim in [claim for claim in self._claims.values() if claim.is_paused]:
             if now_ms - claim.asked_ms >= POLL_MS or not self._is_blocked(claim):
@@ -207,7 +207,7 @@ class Replacing:
             self._underway.setdefault(origin, set()).add(claim.number)
 
     def _find(self, claim: Claim) -> None:
-        """Start or restart the claim's FindKeys phase."""
+        """Start or restart a replacement's first phase, which asks all peers for their versions of its keys."""
         claim.found = {}
         claim.is_late = claim.is_paused = False
         claim.contested.clear()
@@ -215,12 +215,12 @@ class Replacing:
             self._decide(claim)
 
     def _replace(self, claim: Claim) -> None:
-        """Start the claim's ReplaceValid phase. Its versions must be on disk."""
+        """Start a replacement's second phase, in which peers delete older versions. The new ones must be on disk."""
         if not self._question(claim):
             self._complete(claim)
 
     def _question(self, claim: Claim) -> bool:
-        """Send the claim's request under a new id; return False if there are no peers."""
+        """Send a replacement's current request to all peers under a new id; return False if there are no peers."""
         self._queries.pop(claim.query, None)
         claim.query = self._number()
         claim.waiting = set(self._others)
@@ -276,7 +276,7 @@ class Replacing:
         return not all(self._is_superseded(claim, key) for key in claim.contested)
 
     def _is_superseded(self, claim: Claim, key: str) -> bool:
-        """Return whether a later publication of the same publisher is known to be decided under the key."""
+        """Return whether a later publication of the same publisher is known to have taken the key."""
         place = claim.keys[key]
         found = claim.found.get(key, ())
         return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
@@ -306,7 +306,7 @@ class Replacing:
         return self._count << SLOT_BITS | self._slot
 
     def _write(self, claim: Claim) -> None:
-        """Send ReplaceValid once the claim's versions are on disk."""
+        """Ask the peers to delete older versions, once the replacement's new versions are on disk."""
         self._queries.pop(claim.query, None)
         claim.query, claim.waiting = 0, set()
         claim.writing += 1
@@ -371,7 +371,7 @@ class Replacing:
                         self._complete(claim)
 
     def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
-        """Compare a peer's claim with the local claims of the same publisher.
+        """Compare a peer's attempt to replace retained publications with local attempts of the same publisher.
 
         Mark the earlier undecided local claims as contested, and return the keys for which a local claim is later.
         """
@@ -390,7 +390,7 @@ class Replacing:
         self._count = max(self._count, version >> SLOT_BITS)
 
     def _answered(self, query: int, sender: int) -> Claim | None:
-        """Record a reply and return its claim, or None if the reply is stale or a duplicate."""
+        """Record a peer's reply, and return the replacement that it belongs to; None if it is stale or a duplicate."""
         claim = self._queries.get(query)
         if claim is None or sender not in claim.waiting:
             return None
@@ -398,7 +398,7 @@ class Replacing:
         return claim
 
     def _give_way(self, key: str, version: int, place: Key) -> KeyHolder | None:
-        """Delete the local publication if a peer's claim supersedes it; return it if its version is higher."""
+        """Delete the key's local publication if a peer's supersedes it. Return the local one if it is newer."""
         holder = self._store.holder(key)
         if holder is not None and holder.version < version and _is_followed(place, _place(holder)):
             # The same publisher sent the local publication later, so the local one needs the higher version.
@@ -410,7 +410,7 @@ class Replacing:
         return holder if holder is not None and holder.version > version else None
 
     def _beaten(self, claim: Claim, key: str, holder: KeyHolder) -> None:
-        """Handle a peer's higher version: drop the local publication, or outbid an earlier one of its publisher."""
+        """Handle a peer's higher version: drop the local publication, unless the same publisher sent it later."""
         self._hear(holder.version)
         place, version = claim.keys[key], claim.decided[key]
         if version > holder.version or self._store.version(place) != version:
@@ -421,14 +421,14 @@ class Replacing:
             self._store.remove(place)
 
     def _raise(self, claim: Claim, key: str) -> None:
-        """Assign the key a version above all known versions, and repeat ReplaceValid."""
+        """Give the key's publication a version above all known ones, and ask the peers again to delete older ones."""
         claim.decided[key] = self._next_version()
         self._store.decide(claim.keys[key], claim.decided[key])
         self._write(claim)
 
 
 def _origins(claim: Claim) -> list[tuple[str, str, int]]:
-    """Return (key, publisher, instance) of a claim's publications; none for a handover, which keeps its versions."""
+    """Return (key, publisher, instance) of a replacement's publications; none if a departing peer handed them over."""
     if claim.source is not None:
         return []
     return [(key, publisher, instance) for key, (publisher, instance, _) in claim.keys.items()]

@@ -1,4 +1,4 @@
-"""Stores and searches the valid publications that were published through one connection point.
+"""Stores and searches the retained (valid) publications that were published through one connection point.
 
 A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
 matchers reject it. Searches return pages in that order. Each request carries its start key, so the store keeps no
@@ -56,23 +56,23 @@ _attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]
 
 @dataclass(slots=True)
 class Kept:
-    """A stored valid publication."""
+    """A retained publication in the store."""
 
     time_us: int
     until_us: int | None
-    """The wall-clock expiry time; None if the publication is valid until withdrawn."""
+    """The wall-clock expiry time; None if the publication is retained until withdrawn."""
     expires_ms: int | None
-    """The expiry time on the Tick clock."""
+    """The expiry time on the connection point's monotonic clock."""
     settled: bool
     """Whether the publication has been matched and none of its notifications is still in flight."""
     payload: bytes
     saved: bool = False
     """Whether the publication has been submitted to the journal."""
     key: str = ""
-    """The replacing key, or "" for none."""
+    """The key under which a newer publication replaces this one, such as an MQTT topic; "" for none."""
     version: int = 0
     decided: bool = True
-    """False while a publication with a replacing key waits for its version."""
+    """False while the connection points are still agreeing on the version of a publication that has a key."""
 
     @property
     def size(self) -> int:
@@ -81,7 +81,7 @@ class Kept:
 
 
 class ValidPublications:
-    """A sorted store of valid publications, persisted through `write`. Adding and removing take O(log n)."""
+    """A sorted store of retained publications, persisted through `write`. Adding and removing take O(log n)."""
 
     def __init__(self, settings: ValidSettings, write: Callable[[OfValid], None]) -> None:
         self._settings = settings
@@ -96,9 +96,9 @@ class ValidPublications:
         self._result_bytes: Counter[str] = Counter()
         self.bytes = 0
         self.decisions = 0
-        """The number of undecided publications decided or removed so far. Blocked searches retry when it grows."""
+        """How many publications have stopped waiting for a version. Searches blocked by one retry when this grows."""
         self.followed: set[Key] = set()
-        """Undecided publications that a later one from the same publisher removed. `Replacing` consumes the entries."""
+        """Publications superseded by their own publisher while waiting for a version. `Replacing` clears them."""
 
     def __len__(self) -> int:
         return len(self._valid)
@@ -134,7 +134,7 @@ class ValidPublications:
         return None
 
     def take(self, key: Key, valid: Kept) -> None:
-        """Store a handed-over publication. Limits do not apply, because it has already been acknowledged."""
+        """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
         held = self._valid.get(key)
         if held is not None:
             held.settled = held.settled or valid.settled
@@ -144,7 +144,7 @@ class ValidPublications:
             self._save(key, valid)
 
     def take_undecided(self, key: Key, valid: Kept) -> bool:
-        """Store a handed-over publication with a replacing key; return whether it is new and so needs a claim."""
+        """Store a departing peer's keyed publication; return whether it is new, so its version must be checked."""
         if key in self._valid or key in self._withdrawn:
             return False
         valid.decided = False
@@ -174,7 +174,7 @@ class ValidPublications:
             self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
 
     def begin(self, now_ms: int) -> None:
-        """Shift all expiry times at the first Tick, because they were computed with the clock at 0."""
+        """Shift all expiry times at the first timer tick, because they were computed with the clock at 0."""
         self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
         for expires_ms, key in self._expiring:
             self._valid[key].expires_ms = expires_ms
@@ -238,7 +238,7 @@ class ValidPublications:
         self._save(key, valid)
 
     def forget(self, name: str, version: int, by: Key) -> None:
-        """Under the replacing key `name`, remove a lower version and the undecided predecessors of `by`."""
+        """Under the key `name`, remove any lower version, and earlier unversioned publications of `by`'s publisher."""
         holder = self._holders.get(name)
         if holder is not None and holder != by and self._valid[holder].version < version:
             self.remove(holder)
@@ -262,7 +262,7 @@ class ValidPublications:
         return 0 if valid is None else valid.version
 
     def holder(self, name: str) -> KeyHolder | None:
-        """Return the decided publication under the replacing key `name`, if any."""
+        """Return the current retained publication under the key `name`, ignoring any that await a version."""
         key = self._holders.get(name)
         if key is None:
             return None
@@ -270,7 +270,7 @@ class ValidPublications:
         return KeyHolder(valid.version, *key, valid.payload)
 
     def holders(self) -> list[tuple[str, Key, int]]:
-        """Return (replacing key, publication, version) for every decided replacing key."""
+        """Return (key, publication id, version) for the current retained publication under every key."""
         return [(name, key, self._valid[key].version) for name, key in self._holders.items()]
 
     def handed_over(self, key: Key) -> None:
@@ -305,7 +305,7 @@ class ValidPublications:
         return instances
 
     def _instances(self, publisher: str) -> list[int]:
-        """Return a publisher's instances, with one index lookup per instance."""
+        """Return the ids of a publisher's program runs (instances) that have publications in the store."""
         known: list[int] = []
         after: Key = (publisher, -1, 0)
         while True:
@@ -330,7 +330,7 @@ class ValidPublications:
             self.remove(key)
 
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
-        """Mark a range of sequences as settled and persist them; return whether any of them is stored."""
+        """Mark a range of sequences as fully delivered and persist them; return whether any of them is stored."""
         kept = False
         for key in self._valid.irange((publisher, instance, first), (publisher, instance, last)):
             kept = True
@@ -373,7 +373,7 @@ class ValidPublications:
 
 
 class ValidSearch:
-    """An incremental search that produces one page of the valid publications that match a filter."""
+    """An incremental search that produces one page of the retained publications that match a filter."""
 
     def __init__(
         self, form: NormalForm, after: Key | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
@@ -388,7 +388,7 @@ class ValidSearch:
         self.found: list[ValidPublication] = []
         self.ended = False
         self.waits = False
-        """Whether the search is blocked at an undecided publication."""
+        """Whether the search is blocked at a publication that still awaits its version, and so may yet be dropped."""
 
     @property
     def full(self) -> bool:

@@ -1,4 +1,4 @@
-"""Sends and answers the requests about valid publications between connection points.
+"""Sends and answers the requests about retained (valid) publications between connection points.
 
     FindValid      Return one page of the publications that match a new subscription's filter (`initial.py`).
     WithdrawValid  Delete an unpublished publication. The client gets Done when all connection points have replied.
@@ -52,19 +52,19 @@ from cluster.messages.ids import first_number
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 
 RETRY_MS = 1_000
-"""The pause before a handover that all peers have refused is attempted again."""
+"""The pause before a departing connection point offers its retained publications again, after all peers refused."""
 LOOKS = 200
-"""The search budget per step: publications scanned with a small filter, at about 5 us each."""
+"""How many retained publications one search step may scan with a small filter, at about 5 us each."""
 LOOKS_BYTES = 500
-"""A filter costs one more unit of the LOOKS budget for each multiple of this size."""
+"""For each multiple of this size in a filter, scanning a retained publication counts once more towards LOOKS."""
 PIECE = 256
 PIECE_BYTES = 32 << 10
-"""The payload size at which a page of search results or a handover batch is full."""
+"""The payload size at which a batch of retained publications, for a search or a handover, is full."""
 PIECE_LOOKS = 20_000
-"""The number of publications scanned after which a page is sent even if it is not full."""
+"""The number of retained publications scanned after which a page of results is sent even if it is not full."""
 WITHDRAWALS_UNDERWAY = 1024
 JUDGED_AT_ONCE = 16
-"""Maximum keys in a claim that needs a permission check, because the replies then include payloads."""
+"""Maximum keys replaced at once if the publisher's permission must be checked, as replies then include payloads."""
 
 SendTo = Callable[[int, AboutValid], None]
 Asker = tuple[int, int]
@@ -90,20 +90,20 @@ class Withdrawal:
 
 @dataclass(slots=True)
 class ValidHandover:
-    """The progress of transferring a departing connection point's valid publications to another."""
+    """The progress of transferring a departing connection point's retained publications to another."""
 
     receiver: int
     refused: set[int] = field(default_factory=set)
-    """The slots that have refused the handover because they are departing too."""
+    """The connection points, by slot, that have refused the handover because they are departing too."""
     after: Key | None = None
-    """The last key that the receiver has acknowledged."""
+    """The id of the last retained publication that the receiver has acknowledged."""
     query: int = 0
     chunk: list[tuple[Key, Kept]] = field(default_factory=list)
     retry_ms: int | None = None
 
 
 class Validity:
-    """Owns a connection point's valid publications, and exchanges requests about them with its peers."""
+    """Owns a connection point's retained publications, and exchanges requests about them with its peers."""
 
     def __init__(self, slot: int, incarnation: int, config: Config, send: SendTo, journal: Journal) -> None:
         self._slot = slot
@@ -158,14 +158,14 @@ class Validity:
         self._journal.when(self._written, action)
 
     def when(self, portion: int, claim: int, action: Callable[[], None]) -> None:
-        """Run the action once the journal batch `portion` is on disk and all claims up to `claim` are complete.
+        """Run the action once journal batch `portion` is on disk and the key replacements up to `claim` are done.
 
         The action is discarded if a recovery begins before the claims are complete.
         """
         self.replacing.when(claim, partial(self._journal.when, portion, action))
 
     def restore(self, recovered: Recovered, now_us: int) -> None:
-        """Restore the persisted publications and their claims. `now_us` is wall-clock time."""
+        """Restore the retained publications from disk, and finish their replacements. `now_us` is wall-clock time."""
         self.store.restore(recovered, now_us, self.now_ms)
         self.replacing.restore()
         self.counters["valid_restored"] += len(self.store)
@@ -185,7 +185,7 @@ class Validity:
         deny: Deny | None = None,
         user_most: int | None = None,
     ) -> list[tuple[int, str]]:
-        """Store a batch of valid publications; return (sequence, reason) for each one that exceeds a limit.
+        """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
 
         Args:
             keys: Each publication's replacing key, or "". Replacement is done when claim `replacing.last` is complete.
@@ -230,7 +230,7 @@ class Validity:
         return not_kept
 
     def settle(self, publisher: str, instance: int, first: int, last: int, rejected: Iterable[int]) -> int:
-        """Mark the sequences from `first` to `last` as settled, and remove those that the matchers rejected.
+        """Mark the retained publications `first` to `last` as fully delivered, and remove the rejected ones.
 
         Return the journal batch that must be on disk before they are acknowledged, or 0 for none.
         """
@@ -248,7 +248,7 @@ class Validity:
             self._begin_anew()
 
     def silence(self) -> None:
-        """Drop the running searches at the start of a recovery, and send nothing until `go_on`."""
+        """Drop the searches for retained publications when a recovery starts, and send nothing until `go_on`."""
         self._silent = True
         self._pieces.clear()
         self._held_up.clear()
@@ -274,7 +274,7 @@ class Validity:
             self.leave()
 
     def ask(self, session: int, initial: Initial) -> None:
-        """Start the search for a new subscription's valid publications. The matchers must have the subscription."""
+        """Start the search for a new subscription's retained publications. The matchers must have the subscription."""
         initial.ask(self._slots, self._floors)
         self._asking[session, initial.number] = initial
         self.found.add((session, initial.number))
@@ -359,7 +359,7 @@ class Validity:
         self._tell(sorted(others), WithdrawValid(self._next_query, publisher, instances, sequence))
 
     def _answered(self, one: Withdrawal) -> None:
-        """Start a withdrawal's second round or finish the withdrawal, once all peers have replied."""
+        """Once all peers have replied, finish a withdrawal, or repeat it for the publisher instances they found."""
         if one.instances is None and one.found:
             self._begin(one.session, one.request, one.publisher, sorted(one.found), one.sequence, set())
         else:
@@ -371,7 +371,7 @@ class Validity:
     # Leaving ------------------------------------------------------------------------------------------------------
 
     def leave(self) -> bool:
-        """Start or continue handing over all valid publications; return whether the handover is complete.
+        """Start or continue handing all retained publications to a peer; return whether the handover is complete.
 
         No publications may be added after the first call.
         """
@@ -459,7 +459,7 @@ class Validity:
                 self.replacing.received(sender, content)
 
     def _take(self, sender: int, question: TakeValid, *, leaving: bool) -> None:
-        """Store handed-over publications, and acknowledge them once they are decided and on disk."""
+        """Store a departing peer's publications, and acknowledge them once their versions are checked and on disk."""
         keys: dict[str, Key] = {}
         for one in () if leaving else question.publications:
             place, kept = inward(one, self.now_ms)
@@ -494,11 +494,11 @@ class Validity:
 
     @property
     def busy(self) -> bool:
-        """Whether `step` has a search to advance."""
+        """Whether `step` has a search for retained publications to advance."""
         return bool(self._pieces)
 
     def step(self) -> None:
-        """Advance the running searches round-robin within the LOOKS budget, and send the finished pages."""
+        """Advance the searches for retained publications round-robin within a scan budget, and send finished pages."""
         if self._decisions != self.store.decisions:
             self._decisions = self.store.decisions
             self._pieces |= self._held_up
@@ -519,7 +519,7 @@ class Validity:
                 self._tell([sender], answer)
 
     def tick(self, now_ms: int) -> None:
-        """Remove expired publications, and retry paused claims and refused handovers."""
+        """Remove expired retained publications, and retry paused replacements and refused handovers."""
         if not self.now_ms:
             self.store.begin(now_ms)
         self.now_ms = now_ms

@@ -82,7 +82,7 @@ class ConditionRequests:
         return session is not None and parsing.must_wait(session, parsing.definition(session, frame), frame.filter)
 
     def define(self, connection: Connection, session: Session, frame: frames.Define) -> None:
-        """Validate a Define frame, and either pass it to the coordinator or refuse it."""
+        """Validate a request about a named rule (Define frame), and pass it to the coordinator or refuse it."""
         merges, error, definition = self._filter_parsing.definition(session, frame).take()
         self._filter_parsing.forget(connection.number)
         if error is not None:

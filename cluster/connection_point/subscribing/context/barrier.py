@@ -23,12 +23,12 @@ class MatcherBarrier:
         self._all_changes = changes
         self._sessions = sessions
         self.former: View | None = None
-        """The previous view, between Commit and Retire, while its publications may still be in flight."""
+        """The previous cluster view, kept after a change while publications routed by it may still be in flight."""
         self._sent = 0
         self._changes: list[int] = []
-        """The unconfirmed changes that make up the latest barrier."""
+        """The no-op subscription changes of the latest barrier that the matchers have not confirmed."""
         self._nobody: int | None = None
-        """An unused session number for the no-op changes."""
+        """An unused session number, under which the barrier's no-op subscription changes are sent."""
 
     @property
     def next(self) -> int:
@@ -62,7 +62,7 @@ class MatcherBarrier:
 
 
 def _one_for_each_matcher(first: int, views: list[View]) -> list[int]:
-    """Choose subscription ids from `first` upwards, so that every matcher that owns key groups in any view gets one."""
+    """Choose subscription ids from `first` upwards, so that one is routed to each matcher in these cluster views."""
     chosen = set()
     for view in views:
         missing = {slot for copy in view.copies for slot in copy.matchers}

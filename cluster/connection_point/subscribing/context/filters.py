@@ -50,7 +50,7 @@ class SharedPredicate:
     exact: Tree
     """The predicate with the current values."""
     filed: Tree
-    """The padded predicate that the matchers index."""
+    """The predicate that the matchers index, widened (padded) so that small changes of value need no update."""
     users: set[int] = field(default_factory=set)
     """The numbers of the subscriptions that contain the predicate."""
 
@@ -80,8 +80,8 @@ class Filing:
         return form
 
     def form(self, permission: Permission, limits: FilterLimits) -> bytes:
-        """Return the encoded normal form. If a new permission makes it too large, return the permission's form
-        alone.
+        """Return the encoded normal form of filter and permission combined. If that is too large, return the form of
+        the permission alone.
         """
         with contextlib.suppress(FilterError):
             return self.checked_form(permission, limits)
@@ -96,12 +96,12 @@ class ContextFilter:
     predicates: list[SharedPredicate]
     """The template's predicates that use variables, left to right."""
     filings: list[Filing] = field(default_factory=list)
-    """The versions whose union the matchers index: one, or the old and the new one during a context change."""
+    """The versions of the filter that the matchers index: one, or old and new while its variables change."""
     served: Tree | None = None
-    """The filter before the last context change, whose retained matches were already delivered; None if unknown."""
+    """The filter before its variables last changed, whose retained matches were delivered; None if unknown."""
 
     def filing(self, changed: Mapping[SharedPredicate, Tree]) -> Filing:
-        """Return the filter to index if the `changed` predicates are replaced and the others are kept."""
+        """Return the filter for the matchers to index, with the `changed` predicates replaced and the others kept."""
         return Filing(filled(self.template, (changed.get(one, one.filed) for one in self.predicates)))
 
     def filed_form(self, permission: Permission, limits: FilterLimits) -> bytes:
@@ -116,7 +116,7 @@ class ProposedFilter:
 
     filter: ContextFilter
     any_context: Filing | None = None
-    """The filter's widest form over all contexts; computed only if it matches nothing with the current values."""
+    """The filter widened to cover all values of its variables; computed only if it now matches nothing."""
 
     def jobs(self, permission: Permission, limits: FilterLimits) -> Iterator[FilterJob[NormalisedTree]]:
         """Yield the jobs that validate the filter; the last decides. Advancing past an unfinished job runs it
@@ -142,25 +142,25 @@ class ContextFilters:
         self._context = context
         self.valid = valid
         self.unserved: set[int] = set()
-        """Subscriptions in `valid` that may be missing retained publications that match the current values."""
+        """The subscriptions that want retained publications, and may lack some that match the current values."""
         self.by_number: dict[int, ContextFilter] = {}
-        """The filters by subscription. One stays after an update removes its variables, as padded matches may
-        follow.
+        """The filters by subscription number. A filter stays here after an update removes its variables, because
+        matches of its widened earlier form may still arrive.
         """
         self.predicates: dict[str, SharedPredicate] = {}
         self.changes: deque[int] = deque()
         """The numbers of these subscriptions' changes that may still be unconfirmed, ascending."""
         self.changed_us = 0
-        """The Unix time of the last context change."""
+        """When the client last changed its `$name` values, in microseconds since 1970."""
         self._exact: dict[int, Tree] = {}
         """A cache of the filters with the current values substituted, by subscription."""
         self._proposed: ProposedFilter | None = None
-        """The filter of the client's next Subscribe; dropped when the values or the shared predicates change."""
+        """The prepared filter of the client's next Subscribe frame; dropped when variables or predicates change."""
         self._refiled: set[int] = set()
         """Subscriptions for which the matchers may have missed publications accepted up to `_refiled_us`."""
         self._refiled_us = 0
         self._had: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
-        """Recent deliveries to subscriptions in `valid`, as (number, publisher, instance, sequence), oldest first."""
+        """Recent deliveries, oldest first, to subscriptions that want retained publications, for deduplication."""
 
     @classmethod
     def restored(cls, context: Context, valid: set[int], texts: Mapping[int, str]) -> ContextFilters | None:
@@ -179,14 +179,14 @@ class ContextFilters:
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
     def proposed(self, template: Tree) -> ProposedFilter:
-        """Substitute the current values into a new template, and cache the result for `checked`. Raises FilterError."""
+        """Substitute the client's `$name` values into a new filter, and cache the result. Raises FilterError."""
         if self._proposed is None or self._proposed.filter.template is not template:
             self._proposed = ProposedFilter(self._filter_of(template, slack=True))
         return self._proposed
 
     def checked(self, template: Tree, permission: Permission, limits: FilterLimits) -> ContextFilter:
-        """Validate a new template, and return the filter for `add`. Raises FilterError, also if no context can
-        match.
+        """Validate a new filter with `$name` variables, and return it for `add`. Raises FilterError if it is invalid,
+        or if it can match nothing whatever their values.
         """
         proposed, self._proposed = self.proposed(template), None
         *_, last = (job.take() for job in proposed.jobs(permission, limits))
@@ -238,7 +238,7 @@ class ContextFilters:
         return found
 
     def switch(self, exact: Mapping[SharedPredicate, Tree], filed: Mapping[SharedPredicate, Tree], now_us: int) -> None:
-        """Activate the predicates' new exact and padded forms after a context change."""
+        """Activate the predicates' new exact and widened forms after the client's `$name` values have changed."""
         for one, tree in exact.items():
             one.exact, one.filed = tree, filed.get(one, one.filed)
         self._exact = {}

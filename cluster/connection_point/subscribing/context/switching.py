@@ -1,4 +1,4 @@
-"""Handles SetContext: switches all of a client's subscriptions to the new context values atomically.
+"""Switches all of a client's subscriptions atomically to new values of their `$name` variables (its context).
 
 Guarantee: all of a client's filters evaluate a publication with the same context, one that was current while the
 publication was in flight. Values within the indexed padding take effect immediately. Other changes take three steps:
@@ -58,9 +58,9 @@ REQUEST_US, BIND_US, FILE_US = 20, 10, 20
 matchers.
 """
 TURN_US, ROUND_US = 500, 3000
-"""CPU budgets for context changes, per client turn and per round. The last unit of work may exceed them."""
+"""CPU budgets in µs for applying new `$name` values: per client, and for all clients, in one scheduling round."""
 MAX_WAITING = 256
-"""Maximum number of queued SetContext requests per client."""
+"""Maximum number of queued requests per client to set `$name` values (SetContext frames)."""
 CLOCKS_US = 1_000_000
 """The tolerated clock skew between connection points."""
 
@@ -71,9 +71,9 @@ class ContextRequests:
     waiting: deque[tuple[int | None, SetContext]] = field(default_factory=deque)
     """The requests that have not been started, each with its connection."""
     steps: Iterator[int] = field(init=False)
-    """The generator that processes the requests. It ends when none is left."""
+    """The generator that works through the client's requests to set `$name` values. It ends when none is left."""
     is_locked: bool = False
-    """Whether a change has started but not yet switched. The client's subscriptions must not change meanwhile."""
+    """Whether new `$name` values are being prepared. The client's subscriptions must not change meanwhile."""
 
 
 @dataclass(slots=True)
@@ -168,7 +168,7 @@ class ContextSwitching:
             session.context_filters.unserved.discard(number)
 
     def is_locked(self, session: Session) -> bool:
-        """Return whether the client's subscribe and unsubscribe requests must wait for a context change."""
+        """Return whether the client's subscribe and unsubscribe requests must wait for new `$name` values to apply."""
         requests = self._busy.get(session.key & SESSION_MASK)
         return requests is not None and requests.is_locked
 
@@ -206,8 +206,8 @@ class ContextSwitching:
             self._out.append(Again())
 
     def _turn(self, requests: ContextRequests) -> int:
-        """Run one turn for a client that is not in `_busy`, and requeue it if work remains. Return the CPU time
-        used.
+        """Work on one client's `$name` changes for one time slice, and requeue the client if work remains. Return the
+        CPU time used. The client must not be in `_busy`.
         """
         session = requests.session
         # While a durable session migrates, the source and the destination must keep the same context.
@@ -264,7 +264,7 @@ class ContextSwitching:
     def _plan(
         self, session: Session, filters: ContextFilters, frames: list[SetContext]
     ) -> Generator[int, None, ContextChange]:
-        """Compute and validate the effect of the requests without applying it. Raises FilterError."""
+        """Compute and validate the effect of new `$name` values without applying it. Raises FilterError."""
         old = session.context
         new = dict(old)
         for frame in frames:
@@ -365,7 +365,7 @@ class ContextSwitching:
         self._validity.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
-        """After a barrier, reindex each subscription with one version of its filter: `keep` is 0 for old, 1 for new."""
+        """Once in-flight publications are matched, index only each filter's old (`keep` 0) or new (1) version."""
         barrier = self._barrier.next
         while not self._barrier.has_passed(barrier):
             yield WAIT
