@@ -131,7 +131,7 @@ class Validity:
         self._handover: ValidHandover | None = None
         self._left = False  # whether the handover is complete
         self.found: set[Asker] = set()
-        """The subscriptions that have new results or need to request a page. The consumer clears this set."""
+        """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
         names = ("valid_kept", "valid_not_kept", "valid_expired", "valid_handed_over", "valid_restored")
