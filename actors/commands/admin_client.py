@@ -37,7 +37,7 @@ ANSWER_S = 5.0
 
 
 def admin_of(run: RunFile, *, warns: bool = True) -> Admin:
-    """Return an `Admin` client for the cluster that wrote this run file. Its methods raise KittiwakeError.
+    """Return an `Admin` client for the cluster that wrote this `run.json`. Its methods raise KittiwakeError.
 
     Args:
         warns: Log a warning when a scaling operation uses the `stop_swap` strategy, which interrupts service.

@@ -31,7 +31,7 @@ Document = dict[str, Any]
 
 
 class NoAnswer(click.ClickException):
-    """Exits with code 2, because code 1 means that the subscription does not match."""
+    """An error that prevents an answer. Exits with 2, because 1 means that the subscription does not match."""
 
     exit_code = 2
 

@@ -22,7 +22,7 @@ from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientF
 
 CLOSED_A_TURN = 4
 CLOSED_REST_S = 0.004
-"""Pause between batches of closed connections reported to the state machine, CLOSED_A_TURN at a time.
+"""Pause between batches of disconnections reported to the state machine. Each new connection reports one early.
 
 A network failure closes thousands of connections at once, and cleaning them all up together would starve other clients.
 """

@@ -180,7 +180,7 @@ class Shell:
             self._loop.call_soon_threadsafe(self._fail, error)
 
     def perform(self, instructions: Iterable[Instruction]) -> None:
-        """Execute and flush instructions that were produced outside event handling."""
+        """Execute state machine instructions that no event triggered, such as at startup, and flush the output."""
         self._execute(instructions)
         self._flush()
 

@@ -47,7 +47,7 @@ class Identity(NamedTuple):
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True):
-    """The first handshake message, naming the dialling process and its target. Restart number 0 matches any."""
+    """The first handshake message: who dials whom. A target restart number (incarnation) of 0 matches any."""
 
     layer: str
     slot: int

@@ -101,7 +101,7 @@ def write(path: Path, rows: Iterable[Row]) -> None:
 
 
 class Recording:
-    """A re-iterable recording in a Parquet file or folder. Opening and iterating raise RecordingError."""
+    """Recorded autoscaler metrics in a Parquet file or folder. Opening and each iteration raise RecordingError."""
 
     def __init__(self, path: Path | str) -> None:
         self.path = Path(path)

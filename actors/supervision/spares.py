@@ -87,7 +87,7 @@ class Spares:
         self._fill()
 
     def take(self) -> tuple[str, Any] | None:
-        """Remove a spare from the pool, preferably a warm one, and return its name and actor. None if it is empty."""
+        """Take a spare process, preferably a fully loaded one, and return its name and actor, or None if none."""
         if self._first:
             return self._first.pop(0)
         name = next((name for name, spare in self._spares.items() if spare.warm), next(iter(self._spares), None))

@@ -52,7 +52,7 @@ def where(last: str, own: str, alive: Collection[str]) -> Where:
 
 
 class Succession:
-    """The coordinator's lock and run marker in a data directory. `run` is the id of this run of the cluster."""
+    """The coordinator's leader lock, and a file that marks the cluster as running. `run` identifies this start."""
 
     def __init__(self, directory: Path, run: str) -> None:
         self._lock_path = directory / LOCK_FILE

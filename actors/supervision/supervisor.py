@@ -152,7 +152,7 @@ class RaySupervisor:
                 self._shell.dispatch(SpawnFailed(peer, incarnation, reason))
 
     async def _report_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
-        """Dispatch Loads while a starting process keeps using CPU. Loading can take minutes on a very busy machine."""
+        """Report to the coordinator that a starting process still uses CPU. On a busy host it can take minutes."""
         before_s = 0.0
         while True:
             await asyncio.sleep(LOADING_S)

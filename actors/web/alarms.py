@@ -31,14 +31,14 @@ class _AlarmQuery(msgspec.Struct):
 
 
 class Alarms:
-    """Handles `GET /alarms` from the stations in a Portal."""
+    """Handles `GET /alarms`: lists when the live map's stations crossed a pollution limit."""
 
     def __init__(self, portal: Portal) -> None:
         self._portal = portal
         self._slots = asyncio.Semaphore(REQUESTS_MAX)
 
     async def serve(self, request: web.Request) -> web.Response:
-        """Return `[[time, station, entered, value], ...]`, or `{"error": ...}`."""
+        """Return the limit crossings as `[[time, station, rose above, value], ...]`, or `{"error": ...}`."""
         try:
             query = self._parse(request)
         except (msgspec.ValidationError, ValueError) as error:

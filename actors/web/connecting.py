@@ -23,7 +23,7 @@ SECRET_FILE = "web.secret"
 CONNECT_S = 5.0
 
 _known_certificates: dict[str, list[bytes]] = {}
-"""The recent server certificates by file path, newest first. Global, because clients are short-lived."""
+"""The cluster's recent TLS certificates by file path, newest first. Global, because clients are short-lived."""
 
 
 def secret_file(config: Config) -> Path:
@@ -136,7 +136,7 @@ async def _open_tls(
 
 
 def _own_certificates(path: str) -> list[bytes]:
-    """Return the file's current certificate and the previous one, DER-encoded.
+    """Return the cluster's current TLS certificate and the one that it replaced, DER-encoded.
 
     During a renewal, a connection point serves the previous certificate until the new files are usable.
     """

@@ -1,4 +1,4 @@
-"""Feeds the live map from the cluster: one subscription per picture, plus the history for earlier readings.
+"""Feeds the live map from the cluster: one subscription per distinct map query, plus stored earlier readings.
 
 The web process is connected only while someone is viewing the map. It subscribes with `drop_oldest`, so it never slows
 the cluster. `latest_per_key(station)` would leave gaps in the running means whenever two readings of a station are
@@ -33,7 +33,7 @@ USERS_LAG_S = 5.0
 HISTORY_LAG_S = 10.0
 """Approximate delay until a reading that a subscription missed appears in the history."""
 HISTORY_PATIENCE_S = 1.0
-"""Maximum time that a new picture waits for the history before it is shown."""
+"""Maximum time that a new map query waits for stored earlier readings before its result is shown."""
 
 ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
 Recent = Callable[[str, int], Awaitable[list[Reading]]]
@@ -41,7 +41,7 @@ Recent = Callable[[str, int], Awaitable[list[Reading]]]
 
 
 class Feed:
-    """Keeps the Portal's stations up to date while `run` is running, and calls `changed` after each update."""
+    """Keeps the live map's stations up to date while `run` is running, and calls `changed` after each update."""
 
     def __init__(self, site: Site, portal: Portal, recent: Recent, changed: Callable[[], None]) -> None:
         self._site = site
@@ -54,7 +54,7 @@ class Feed:
         self._pictures_changed = asyncio.Event()
         self._fills: dict[str, asyncio.Task[None]] = {}
         self._incomplete: set[str] = set()
-        """Quantities for which recent readings may have been missed."""
+        """Measured quantities (such as NO2) for which recent readings may have been missed."""
         self._last_warning = ""
 
     @property
@@ -62,14 +62,14 @@ class Feed:
         return "unreachable" if self._client is not None and not self._client.connected else self._state
 
     def follow_pictures(self) -> None:
-        """Sync the subscriptions with the Portal's pictures. If the cluster is unavailable, show the cached data."""
+        """Keep one subscription per open map query. If the cluster is unavailable, show the cached data."""
         self._pictures_changed.set()
         if self.state in ("unreachable", "refused"):
             for picture in self._portal.pictures.values():
                 self._portal.complete(picture)
 
     async def run(self) -> None:
-        """Feed the Portal until cancelled, starting afresh whenever the web user's permission changes."""
+        """Feed readings to the live map until cancelled, starting afresh whenever the web user's permission changes."""
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
             changes = self._permission_changes()
@@ -119,7 +119,7 @@ class Feed:
         self._pictures_changed.clear()
 
     async def _connect(self) -> None:
-        """Stay connected while any picture is open. After a failure, wait for the retry delay before returning."""
+        """Stay connected to the cluster while any map query is open. After a failure, return after the retry delay."""
         try:
             try:
                 async with self._site.connect() as self._client:
@@ -154,7 +154,7 @@ class Feed:
                 await client.close()
 
     async def _subscribe(self, client: Client, picture: Picture) -> None:
-        """Keep a picture's subscription open until cancelled."""
+        """Keep the subscription for one map query open until cancelled."""
         query, columns = picture.query, self._columns
         text = query.filter(columns.latitude, columns.longitude)
         while True:
@@ -191,7 +191,7 @@ class Feed:
                 stations.take(reading.station, _measurement(reading), publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
-        """Periodically reload from the history the quantities with missed readings or without live data."""
+        """Periodically reload stored readings for the quantities that have missed some, or have no live data."""
         while True:
             incomplete, self._incomplete = self._incomplete, set()
             await asyncio.sleep(HISTORY_LAG_S)
@@ -200,7 +200,7 @@ class Feed:
                 await asyncio.wait([self._filling(quantity)])
 
     def _filling(self, quantity: str) -> asyncio.Task[None]:
-        """Return the task that loads a quantity from the history, starting one if none is running."""
+        """Return the task that loads a quantity's stored readings, starting one if none is running."""
         if quantity not in self._fills or self._fills[quantity].done():
             self._fills[quantity] = self._tasks.create_task(self._fill(quantity))
         return self._fills[quantity]
@@ -221,7 +221,7 @@ class Feed:
 
 
 def _measurement(reading: Reading) -> Measurement:
-    """Convert a reading, dropping invalid coordinates. These include 0, 0, which GPS receivers send without a fix."""
+    """Convert a reading for the map, dropping invalid coordinates such as 0, 0, which GPS sends without a fix."""
     latitude, longitude = reading.latitude, reading.longitude
     if (
         latitude is None

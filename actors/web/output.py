@@ -1,4 +1,4 @@
-"""Reads the matched output for the web process without blocking its event loop.
+"""Reads the log of matched publications for the web process, without blocking its event loop.
 
 Files are read and decoded in threads, where pyarrow releases the GIL. Pure Python work runs on the loop in short
 slices, because a thread holding the GIL would delay every socket write by the interpreter's switch interval.
@@ -29,7 +29,7 @@ ROWS_AT_ONCE = 256
 
 
 def open_output(config: Config) -> Log | None:
-    """Return a snapshot of the cluster's committed output, or None if there is none.
+    """Return a snapshot of the committed part of the log of matched publications, or None if there is no log.
 
     Blocks, and imports pyarrow on the first call. Raises OutputError or OSError.
     """
@@ -67,7 +67,7 @@ def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
 
 
 def _entries(kind: str, entries: pa.Array) -> list[tuple[str, Value]]:
-    """Return the (name, value) pairs in a slice of one of the ATTRIBUTE_COLUMNS."""
+    """Return the attributes' (name, value) pairs in a range of rows of one of the ATTRIBUTE_COLUMNS."""
     if kind == "nulls":
         return [(name, None) for name in entries.to_pylist()]
     names, values = entries.flatten()

@@ -24,7 +24,7 @@ class Site:
     local: bool = True
     """Whether the cluster's data directory is on this machine. The console requires this."""
     admin: Admin | None = field(default=None, kw_only=True)
-    """The console's admin client. None uses the coordinator named in the run file."""
+    """The console's admin client. None uses the coordinator named in the cluster's `run.json`."""
     files: PageFiles = field(default_factory=PageFiles)
     demo: dict[str, int] | None = None
     """The status of `kittiwake demo` for the page's header, or None outside the demo."""

@@ -1,4 +1,4 @@
-"""The live map's WebSockets (`GET /live`): passes queries to the Portal, and its frames to the browsers."""
+"""The live map's WebSockets (`GET /live`): receives the browsers' queries, and sends them station updates."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class VisitorSockets:
         self._due: dict[Viewer, asyncio.Event] = {}
 
     async def run(self) -> None:
-        """Refresh the pictures and wake the viewers that have a pending frame, until cancelled."""
+        """Refresh the map queries' results and wake the viewers that have a pending frame, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._feed.run())
             while True:

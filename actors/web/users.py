@@ -1,4 +1,4 @@
-"""Gives the web process the cluster's users, by loading the users file into the same Gate that the cluster uses."""
+"""Loads the users file for the web process, into the same login and permission checker (Gate) as the cluster uses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.users.document import UsersDocument, encode
 from cluster.users.gate import Gate
 
 AGAIN_S = 60.0
-"""Interval for rereading unchanged files, because fixing a file's mode does not change its timestamp."""
+"""Interval for rereading the users file even if it looks unchanged, since `chmod` does not change its timestamp."""
 
 
 class KnownUsers:
@@ -30,7 +30,7 @@ class KnownUsers:
         self._reading = asyncio.Lock()
 
     async def gate(self) -> Gate:
-        """Return the Gate, after reloading the users file if it has changed."""
+        """Return the login and permission checker, after reloading the users file if it has changed."""
         async with self._reading:
             now_s = asyncio.get_running_loop().time()
             if (self._expected or self._path.exists()) and (self._reader.has_changed or now_s > self._again_s):

@@ -1,4 +1,4 @@
-"""Authenticates console requests, by the console key or as a user with the role `operator`.
+"""Authenticates console requests, by the console's secret key or as a user with the role `operator`.
 
 A login returns a random token, which the page sends in a header. A cookie would leak to other local users' servers,
 because browsers send cookies to every port of a host. Logins are revalidated whenever the users change, so a user who
@@ -43,9 +43,9 @@ class OperatorLogin:
     user: str
     request: LoginRequest
     ends_s: float
-    """When it expires, in Unix seconds."""
+    """When the login expires, in Unix seconds."""
     version: int
-    """The version of the users against which it was last validated."""
+    """The version of the user list against which this login was last validated."""
 
 
 class Access:

@@ -1,4 +1,4 @@
-"""The console key, stored next to `run.json` in a file that only the cluster's owner can read."""
+"""The secret key that grants access to the console. It is stored in a file that only the cluster's owner can read."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ LOSSES: Final = {
     "abandoned": "Unacknowledged publications abandoned in a crash",
     "output_lost": "Rows of the matched output not written, as the disk was full",
 }
-"""Labels of the counters that mean data loss. `latest_per_key` is excluded, since the subscriber asked for it."""
+"""Labels of the counters that mean data loss. Drops by `latest_per_key` are excluded: the subscriber chose them."""
 RECENT_S: Final = 60
 SLICES_SHOWN: Final = 12
 CHANGES_SHOWN: Final = 20
@@ -35,15 +35,15 @@ class LoadSample(NamedTuple):
     publications_per_s: float | None
     notifications_per_s: float | None
     slices: Counter[str]
-    """Number of slices by layer."""
+    """Number of broker processes in each layer."""
     use: dict[str, float | None]
-    """Utilisation of the busiest slice by layer."""
+    """Utilisation of the busiest process in each layer."""
     losses: Counter[tuple[str, int, int]]
-    """The LOSSES counters, keyed by name, slot and incarnation."""
+    """The data loss counters, keyed by counter name, connection point number and restart number."""
     incarnations: dict[int, int | None]
-    """Each connection point's incarnation by slot, or None while it starts."""
+    """Each connection point's restart number (incarnation) by its number, or None while it starts."""
     grid: Document | None = None
-    """The matchers' partitions and copies."""
+    """The matchers' layout: how many partitions of the subscriptions, and how many copies of each."""
 
 
 def sample_of(status: Document | None, at_s: float) -> LoadSample:
@@ -70,7 +70,7 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
 
 
 def cluster_screen(status: Document, clients: Document | None, samples: Sequence[LoadSample], now_s: float) -> Document:
-    """Return the Cluster screen. `clients` comes from `Admin.clients`, or is None if that request failed."""
+    """Return the data for the console's Cluster screen. `clients` is from `Admin.clients`, or None if that failed."""
     now, measures = sample_of(status, now_s), status["measures"]
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
@@ -90,7 +90,7 @@ def cluster_screen(status: Document, clients: Document | None, samples: Sequence
 
 
 def size_screen(samples: Sequence[LoadSample], explained: Document | None, operations: Sequence[Document]) -> Document:
-    """Return the Size screen. `explained` is the autoscaler's explanation, or None without an autoscaler."""
+    """Return the data for the console's Size screen. `explained` is the autoscaler's explanation, if there is one."""
     entries = [] if explained is None else explained["decisions"]
     reasons = {one["layer"]: one for one in entries[-1]["decision"]["layers"]} if entries else {}
     notable = [one for one in entries if one["decision"]["targets"] or one["decision"]["notes"] or one is entries[-1]]
@@ -143,7 +143,7 @@ def _slice_findings(status: Document) -> Iterator[Document]:
 
 
 def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
-    """Yield a warning for each restarted connection point, because no counter records what was lost with it."""
+    """Yield a warning for each restarted connection point, because no counter records the messages lost with it."""
     for slot, incarnation in earlier.incarnations.items():
         if incarnation is not None and now.incarnations.get(slot) not in (None, incarnation):
             missed = "Its clients without a durable session have missed what came meanwhile."
@@ -164,7 +164,7 @@ def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator
 
 
 def _layer(layer: str, status: Document) -> Document:
-    """Summarise a layer, with up to SLICES_SHOWN slices: first those not serving, then the busiest."""
+    """Summarise a layer, with up to SLICES_SHOWN of its processes: first those not serving, then the busiest."""
     slices = [
         {
             "slot": member["slot"],

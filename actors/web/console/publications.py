@@ -1,4 +1,4 @@
-"""Reads recent publications from the matched output, and formats them for the console."""
+"""Reads recent publications from the log that the exit points write, and formats them for the console."""
 
 from __future__ import annotations
 
@@ -27,26 +27,26 @@ _COLUMNS: Final = ["offset", "publisher", "sequence", "time_accepted", *ATTRIBUT
 
 
 class SeenPublication(NamedTuple):
-    """A publication shown in the console. For a pasted one, unknown fields are empty or 0."""
+    """A publication shown in the console. If the operator pasted it in, unknown fields are empty or 0."""
 
     attributes: Mapping[str, Value]
     publisher: str = ""
     sequence: int = 0
     accepted_us: int = 0
     row: tuple[int, int] | None = None
-    """Its slot and offset in the matched output."""
+    """Its position in the log of matched publications: the exit point's number, and the offset."""
 
     def reaches(self, names: Collection[str]) -> bool:
-        """Return whether a filter on these attributes can receive it. A condition's result must be asked for by
-        name.
+        """Return whether a filter that tests these attribute names can receive this publication. Results of cluster-run
+        rules (conditions) reach only filters that test the condition's name.
         """
         if not self.publisher.startswith(PUBLISHER_PREFIX):
             return True
         return (SHARED_ATTRIBUTE if SHARED_ATTRIBUTE in self.attributes else NAME_ATTRIBUTE) in names
 
     def shown(self, first: Collection[str] = ()) -> Document:
-        """Return it as JSON, with the `first` attributes first. Numbers are strings, as JavaScript rounds above
-        2**53.
+        """Return the publication as JSON, with the `first` attributes first. Numbers are strings, as JavaScript rounds
+        above 2**53.
         """
         names = sorted(self.attributes, key=lambda name: (name not in first, name))[:ATTRIBUTES_SHOWN]
         return {
@@ -69,7 +69,7 @@ class Recipients(NamedTuple):
 async def pages_backwards(
     config: Config, before: Mapping[int, int] | None = None
 ) -> AsyncIterator[tuple[list[SeenPublication], int]]:
-    """Yield pages of the matched output, newest first, with their approximate size in bytes. Each is from one slot.
+    """Yield pages of logged publications, newest first, each from one exit point, with its rough size in bytes.
 
     Args:
         before: The offset, by slot, at which an earlier search stopped.

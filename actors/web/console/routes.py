@@ -64,7 +64,7 @@ class _Find(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Why(msgspec.Struct, forbid_unknown_fields=True):
-    """A Why request: a publication, as an output row or a pasted line, and optionally a client and subscription."""
+    """A request to explain a publication's delivery: a logged or pasted one, and optionally a subscriber."""
 
     row: tuple[Offset, Offset] | None = None
     line: str = ""

@@ -19,14 +19,14 @@ STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
 
 
 class Way(NamedTuple):
-    """How far a publication got. `stop` is the last stage with a known state; it has passed all earlier stages."""
+    """How far a publication got towards a client. `stop` is the last known stage; it passed all earlier ones."""
 
     stop: str
     state: Literal["passed", "waiting", "ended", "unknown"]
     text: str
 
     def shown(self) -> Document:
-        """Return the JSON for the console, with the state of each stage."""
+        """Return the JSON for the console, with the state of each delivery stage from published to consumed."""
         place = STOPS.index(self.stop)
         later = "unknown" if self.state == "unknown" else "not reached"
         states = [*["passed"] * place, self.state, *[later] * (len(STOPS) - place - 1)]
@@ -63,7 +63,7 @@ def _names(why: Document) -> set[str]:
 
 
 def _without_trace(subscription: Document, client: Document | None) -> Way:
-    """Return the progress of a publication that matched, but of which the connection point has no trace."""
+    """Return how far a matched publication got, when the connection point has no record of its delivery."""
     if client is None or not client["durable"] or "rule" in subscription:
         return Way("queued", "unknown", "It matched. The connection point has no record of what became of it.")
     text = "It matched and has left the durable queue, which keeps no record of that."
@@ -73,7 +73,7 @@ def _without_trace(subscription: Document, client: Document | None) -> Way:
 
 
 def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
-    """Return the progress according to the connection point's trace, or None if it has none."""
+    """Return how far a publication got according to the connection point's delivery record, or None without one."""
     subscriber = why.get("subscriber") or {}
     trace, subscription = subscriber.get("notification"), subscriber.get("subscription")
     if trace is None or (subscription is not None and subscription["number"] not in trace["numbers"]):
@@ -104,7 +104,7 @@ def _delay(subscriber: Document) -> str:
 
 
 def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str, why: Document) -> Way:
-    """Return the progress of a publication whose output row does not list this subscription."""
+    """Return how far a publication got, when the output log does not list this subscription among its matches."""
     subscription = (why.get("subscriber") or {}).get("subscription")
     is_later = subscription is not None and (subscription["asked_us"] or 0) > publication.accepted_us
     if client_id in recipients.clients:
@@ -121,7 +121,7 @@ def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str
 
 
 def _by_verdict(publication: SeenPublication, why: Document) -> Way:
-    """Return the progress of a pasted publication that was not found in the output."""
+    """Return how far a publication got that the operator pasted in and that is not in the output log."""
     verdict = why["delivery"] or {"code": "", "detail": ""}
     code, detail, mismatch = verdict["code"], verdict["detail"], _mismatch(why)
     if code == "rejected":

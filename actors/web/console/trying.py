@@ -27,7 +27,7 @@ from cluster.language.limits import FilterLimits
 SAMPLE_ROWS: Final = 10_000
 SAMPLE_BYTES: Final = 32 << 20
 WORK_S = 2.0
-"""Time budget for testing a filter. An expensive filter is tested on only part of the sample."""
+"""Time budget for testing a filter on recent publications. An expensive filter is tested on only some of them."""
 SHOWN: Final = 8
 LIVE_MAX = 1_000
 """The live subscription closes after this many matches, so that a broad filter cannot load the cluster for long."""
@@ -65,7 +65,7 @@ async def last_publications(config: Config) -> list[SeenPublication]:
 
 
 async def tried(text: str, config: Config, sample: Callable[[], Awaitable[Sequence[SeenPublication]]]) -> Document:
-    """Validate a subscription and count its matches in the sample, like `kittiwake check`. Raises FilterError."""
+    """Validate a subscription and count its matches among recent publications. Raises FilterError."""
     parsed, rule = read_text(text, config)
     names, publications = parsed.attributes, await sample()
     matching, examined, seen, until_s = [], 0, Seen(), time.monotonic() + WORK_S

@@ -44,7 +44,7 @@ class SharedAnswers:
 
 
 class ClusterWatch:
-    """Builds the screens that need the coordinator. Each method raises KittiwakeError if it does not respond."""
+    """Builds the console screens that need the coordinator. Methods raise KittiwakeError if it does not respond."""
 
     def __init__(self, admin: Callable[[], Admin]) -> None:
         self._admin = admin

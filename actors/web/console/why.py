@@ -25,7 +25,7 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 
 FOUND_MAX = 20
 SEARCH_S = 2.0
-"""Time budget for a search, after which it returns a position to continue from."""
+"""Time budget for searching the output log for a publication, after which a position to continue from is returned."""
 COMMAND_CHARACTERS: Final = 4_000
 
 
@@ -47,7 +47,7 @@ def pasted(line: str, config: Config) -> SeenPublication:
 
 
 async def find(text: str, before: Mapping[int, int], config: Config) -> Document:
-    """Search the output backwards for publications that match a filter, or equal a pasted publication.
+    """Search the output log backwards for publications that match a filter, or equal one that was pasted in.
 
     The result's `before` is the position from which to continue, or None if the start of the output was reached.
 

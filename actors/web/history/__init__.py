@@ -1,4 +1,4 @@
-"""Each station's past readings, for the page's charts: an SQLite index that follows the matched output.
+"""Each station's past readings, for the page's charts: an SQLite index built from the log of matched publications.
 
     index     the SQLite file: readings, hourly aggregates, and the read position in the output
     follower  fills the index with the readings that visitors may see, and queries it

@@ -1,4 +1,4 @@
-"""Fills the history index from the matched output, and answers queries from it.
+"""Fills the SQLite index of past readings from the log of matched publications, and answers queries from it.
 
 The output files have no permissions, so only readings that the web user may receive are indexed. Each permission has
 its own index file. A narrower permission therefore never shows data indexed under a wider one, and reverting a change
@@ -41,12 +41,12 @@ log = logging.getLogger("kittiwake")
 FOLDER: Final = "history"
 POLL_S = 1.0
 STEP_ROWS = 50_000
-"""Rows read from one slot before moving on to the next slot."""
+"""Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
 """Maximum readings per station that `recent` returns before it switches to hourly means: a day at 5-minute steps."""
 STATION_CHARACTERS: Final = 256
 VALUE_MAX: Final = 1e300
-"""Larger values are skipped, because their sums could overflow."""
+"""Readings with larger values are not indexed, because their sums could overflow."""
 EARLIEST_S: Final = -5_364_662_400
 """Readings before the year 1800 are skipped."""
 
@@ -59,7 +59,7 @@ class History:
         self.quantities = frozenset(quantities)
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
-        """Whether the index is still catching up with the output."""
+        """Whether the index of past readings is still catching up with the cluster's output log."""
         self._config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self._users = KnownUsers(config)
@@ -115,7 +115,7 @@ class History:
             await asyncio.sleep(POLL_S)
 
     async def catch_up(self) -> None:
-        """Index everything committed to the output. Raises OutputError, OSError or sqlite3.Error."""
+        """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""
         while (permission := await self._permission()) is not None:
             output = await asyncio.to_thread(open_output, self._config)
             path = self._path(permission)
@@ -133,7 +133,7 @@ class History:
         self._reader.shutdown(cancel_futures=True)
 
     async def _step(self, output: Log, path: Path, permission: Permission) -> bool:
-        """Index the next rows of each slot, and return whether more remain."""
+        """Index the next rows of each exit point's log, and return whether more remain."""
         if path != self._prepared or not path.exists():
             # Run on the query thread, so that no query sees a file without tables.
             await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self.quantities)
@@ -200,7 +200,7 @@ def _run(path: Path, query: Callable[[HistoryIndex], T]) -> T:
 
 
 def _resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
-    """Return the offset at which to resume reading a slot, or 0 if the output was deleted and recreated since."""
+    """Return the offset at which to resume reading an exit point's log, or 0 if it was deleted and recreated."""
     if position is None or position.next > output.manifest(slot).next:
         return 0
     read_last = output.segments(slot, position.next - 1, position.next)

@@ -1,4 +1,4 @@
-"""The history's SQLite file. Times are Unix milliseconds, and all calls block.
+"""The SQLite file of the stations' past readings. Times are Unix milliseconds, and all calls block.
 
 Adding is idempotent: a reading replaces any with the same station, quantity and time, and its hour is aggregated again.
 The read position in the output is saved in the same transaction. Neither a crash nor a second replay of the same file
@@ -18,7 +18,7 @@ from cluster.errors import newer_format
 from cluster.readings.reading import Reading
 
 FORMAT: Final = 1
-"""The file's user_version. A file without one (0) has the same tables."""
+"""The file format version (SQLite's user_version). A file without one (0) has the same tables."""
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
@@ -48,7 +48,7 @@ where excluded.n >= hour.n
 
 
 class OutputPosition(NamedTuple):
-    """The read position in one output slot. `accepted_us` is the latest acceptance time in the last segments read."""
+    """How far one exit point's log is indexed. `accepted_us` is the newest publication time in the last files read."""
 
     next: int
     accepted_us: int
@@ -77,7 +77,7 @@ def hour_end(time_ms: int) -> int:
 
 
 def prepare(path: Path, quantities: Collection[str]) -> None:
-    """Create the file if it is missing. If a quantity is new, reset the read positions to index the output again."""
+    """Create the index file if it is missing. If a measured quantity is new, arrange to index the whole log again."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
         _check_format(database, path)
@@ -115,7 +115,7 @@ class HistoryIndex:
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
 
     def advance(self, slot: int, position: OutputPosition) -> None:
-        """Save a slot's read position, after all readings before it have been added."""
+        """Save the read position in one exit point's log, after all readings before it have been added."""
         self._execute("replace into upto values (?, ?, ?)", (slot, *position))
 
     def add(self, readings: Mapping[tuple[str, str], NewReadings], raw_days: int) -> int:
@@ -153,8 +153,8 @@ class HistoryIndex:
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
-        """Return whether the hours overlapping a range still have all their raw readings, and at most `most` of
-        them.
+        """Return whether a time range can be charted from raw readings: none in its hours has been deleted, and there
+        are at most `most`.
         """
         span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
         within = "where series = ? and time > ? and time <= ?"

@@ -1,4 +1,4 @@
-"""The map's current time for one quantity: the time of its newest reading, ignoring sensors with a wrong clock.
+"""The time that the map shows for one measured quantity: its newest reading's, ignoring sensors with a wrong clock.
 
 The clock advances with the readings. A station *dissents* if its series restarts far behind the clock, or if its
 reading is far ahead of both the clock and the cluster's time. A few dissenters mean wrong sensor clocks, and a majority
@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from actors.web.portal.series import HOUR_S, RESTART_S, StationSeries
 
 CURRENT_S = 24 * HOUR_S
-"""Two readings agree on the time if they are at most this far apart."""
+"""Two stations' clocks count as agreeing if their readings' timestamps are at most this far apart."""
 
 
 class CityClock:
-    """Tracks the current time of the stations in `series`, a mapping that the caller updates."""
+    """Derives the map's current time from the newest readings in `series`, a mapping that the caller updates."""
 
     def __init__(self, series: Mapping[str, StationSeries]) -> None:
         self.time_s: float | None = None
@@ -37,7 +37,7 @@ class CityClock:
             self.time_s = max(clock_s, time_s)
 
     def vote(self) -> None:
-        """Jump to the dissenters' time if they are the majority. Only stations with live readings vote."""
+        """Move the map's clock if most live stations agree on a very different time, as after a replay restarts."""
         if not self._dissenters or self.time_s is None:
             return
         times = {name: one.newest.time_s for name, one in self._series.items() if one.publisher is not None}

@@ -25,11 +25,11 @@ class Picture:
         self.number = number
         self.query = query
         self.whole = False
-        """Whether it is ready to be shown: its subscription has delivered all retained readings, or has failed."""
+        """Whether this query result can be shown: its subscription has delivered all retained readings, or failed."""
         self.refused = False
         self.version = 0
         self.wanted_ms = now_ms
-        """When it last had a viewer."""
+        """When a browser was last viewing or waiting for this query result."""
         self._city = city
         self._stations = city[query.quantity]
         self._rows: dict[str, StationRow] = {}
@@ -39,12 +39,12 @@ class Picture:
         self.update(self._stations.rows)
 
     def resend(self) -> None:
-        """Make all viewers receive a full frame again, with an up-to-date `others` list."""
+        """Make all viewers receive the full station list again, including stations that measure other quantities."""
         self.version += 1
         self._all_frame = self._new_frame = None
 
     def update(self, changes: Mapping[str, StationRow | None]) -> None:
-        """Apply the changes returned by `Stations.take_changes`."""
+        """Add, update or remove this query's stations, given the changes from `Stations.take_changes`."""
         new, gone = [], []
         for name, row in changes.items():
             if row is not None and self.query.covers(row.latitude, row.longitude):

@@ -1,4 +1,4 @@
-"""A visitor's map query: a quantity in an area. Visitors with equal queries share one subscription.
+"""A visitor's map query: a measured quantity in an area. Visitors with equal queries share one subscription.
 
 The browser applies the visitor's limit. A filter such as `no2 > 40` would report a station that rises above 40 but not
 one that falls below it, which would leave a stale marker on the map.
@@ -34,7 +34,7 @@ class Area(NamedTuple):
         return self.south <= latitude <= self.north and self.west <= longitude <= self.east
 
     def widened(self) -> Area:
-        """Expand the box to a grid of about half its size, so that similar boxes become equal."""
+        """Round the box outwards to a grid whose cells are about half its size, so that similar boxes become equal."""
         span = max(self.north - self.south, self.east - self.west, SMALLEST_SPAN)
         cell = 2.0 ** (math.floor(math.log2(span)) - 1)
         return Area(

@@ -1,4 +1,4 @@
-"""One quantity at one station: its newest reading, its running means, and their limit crossings.
+"""One measured quantity at one station: its newest reading, its running means, and when they crossed a limit.
 
 A reading may arrive live, as a retained publication for each new subscription, and from the history. It is counted
 once.
@@ -20,11 +20,11 @@ import msgspec
 
 HOUR_S = 3600
 ALARM_HOURS = 24
-"""How far back limit crossings are listed."""
+"""How many hours back the map lists the times at which a station crossed a pollution limit."""
 KEPT_HOURS = ALARM_HOURS + 24
 """Hours of data kept: the oldest crossing needs the mean of the 24 hours before it."""
 RESTART_S = 3 * HOUR_S
-"""A reading from a different publisher restarts the series if it is this much older than the newest reading."""
+"""A station's data is reset if a different publisher sends a reading this much older than the newest one."""
 
 HoursNeeded = Mapping[int, int]
 """For each averaging period in hours, the minimum number of hours that must have data."""
@@ -108,7 +108,7 @@ class StationSeries:
             self._drop_old_hours()
 
     def fill(self, readings: Sequence[Measurement]) -> None:
-        """Merge readings from the history, oldest first. They replace an hour if they hold more readings for it."""
+        """Merge stored past readings, oldest first. For each hour, they replace the live ones if there are more."""
         if self.publisher is None and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
             _add(self._hours, self.newest)

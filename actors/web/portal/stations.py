@@ -1,4 +1,4 @@
-"""All stations that measure one quantity. Every picture of that quantity is a subset, so pictures are consistent."""
+"""All stations that measure one quantity. Every map query on it shows a subset, so their results are consistent."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ class Stations:
         self.rows: dict[str, StationRow] = {}
         """Each station's state as of the last call to `take_changes`."""
         self.crowded = False
-        """Whether a station has been evicted."""
+        """Whether a station has been evicted because there were more than STATIONS_MAX."""
         self._clock = CityClock(self.series)
         self._needed = needed
         self._touched: dict[str, None] = {}
 
     def take(self, name: str, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
-        """Add a live reading to a station's series, and advance the clock."""
+        """Add a live reading to a station's series, and advance the time that the map shows."""
         series = self._touch(name, reading)
         if series is not None:
             self.series.move_to_end(name)

@@ -1,4 +1,4 @@
-"""Tracks the live map's viewers, the picture that each one sees, and the frames that each one needs.
+"""Tracks the live map's viewers, the query result (picture) that each one sees, and the frames that each one needs.
 
     -> {"ask": 7, "quantity": "no2", "area": [40.38, -3.75, 40.45, -3.65]}
     <- {"ask": 7, "picture": 12}       then that picture's frames (`picture.py`)
@@ -26,9 +26,9 @@ from cluster.config import WebSettings
 from cluster.errors import RefusedError
 
 PICTURES_MAX = 200
-"""Beyond this many open pictures, a new area gets the whole city's picture, which the browser crops."""
+"""Beyond this many distinct open map queries, a new one gets the whole city's stations, which the browser crops."""
 LINGER_MS = 30_000
-"""How long a picture stays open without a viewer."""
+"""How long a map query and its subscription stay open without a viewer."""
 QUERIES_PER_S = 10
 
 
@@ -47,13 +47,13 @@ class Viewer:
     version: int | None = None
     status: bytes = b""
     asked: tuple[int, Picture] | None = None
-    """The number of its pending query, and the picture that will answer it."""
+    """The number of the browser's pending query, and the set of stations (picture) that will answer it."""
     paid_until_ms: int = 0
     """Rate limiter: each query advances this time, and a query is refused if it is over a second ahead."""
 
 
 class Portal:
-    """The viewers of one web process, their pictures, and the stations of each quantity (`city`)."""
+    """The live map's state: its viewers, the results of their queries, and each quantity's stations (`city`)."""
 
     def __init__(self, settings: WebSettings, quantities: Iterable[str], needed: HoursNeeded) -> None:
         self.needed = needed
@@ -104,7 +104,7 @@ class Portal:
         viewer.asked = ask.ask, self.pictures[query]
 
     def complete(self, picture: Picture, *, refused: bool = False) -> None:
-        """Mark a picture as ready at the next refresh. `refused` means that the cluster refused its subscription."""
+        """Mark a map query's result as ready at the next refresh. `refused` means that its subscription was refused."""
         self._completed[picture] = refused
 
     def clear_readings(self) -> None:
@@ -120,7 +120,7 @@ class Portal:
         self._status = msgspec.json.encode({"status": status})
 
     def refresh(self, now_ms: int) -> list[Viewer]:
-        """Update the pictures, close the unused ones, and return the viewers that have pending frames."""
+        """Update the map queries' results, close the unused ones, and return the viewers that have pending frames."""
         changes = {quantity: stations.take_changes() for quantity, stations in self.city.items()}
         while self._completed:
             picture, refused = self._completed.popitem()
@@ -160,7 +160,7 @@ class Portal:
         )
 
     def _close(self, query: MapQuery) -> None:
-        """Remove a picture, and mark the stations that no other picture covers as no longer live."""
+        """Close a map query, and mark the stations that no other query covers as no longer live."""
         del self.pictures[query]
         if MapQuery(query.quantity) in self.pictures:
             return
