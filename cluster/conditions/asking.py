@@ -1,4 +1,4 @@
-"""Distinguishes filters that explicitly select a condition's results from those that match them by accident."""
+"""Tells whether a filter explicitly selects the results of a named rule (condition), or matches them by accident."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def accepted_tree(spelling: str) -> Tree:
 
 
 def asks_for(filter: Tree, result: dict[str, Any]) -> bool:
-    """Return whether the result matches a branch of the filter that depends on the `condition` attribute."""
+    """Return whether a filter selects a named rule's result on purpose, through the result's `condition` attribute."""
     if not evaluate(filter, result):
         return False
     if isinstance(filter, And | Or):

@@ -1,4 +1,4 @@
-"""Validates conditions that consume other conditions' results (`of`). A cycle would loop forever, so it is rejected."""
+"""Validates named rules (conditions) that consume each other's results. A cycle would loop forever and is rejected."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 
 def check_sources(definition: Definition, known: Mapping[str, Definition]) -> None:
-    """Validate the `of` list of a definition against the existing conditions.
+    """Validate a named rule's `of` list, which names the other rules (conditions) whose results it consumes.
 
     Raises:
         RefusedError: `of` forms a cycle or names an unknown condition, or the filter selects a condition without `of`.
@@ -31,7 +31,7 @@ def check_sources(definition: Definition, known: Mapping[str, Definition]) -> No
 
 
 def _cycle(definition: Definition, known: Mapping[str, Definition]) -> list[str]:
-    """Return the names on a cycle of `of` references through this definition, or [] if there is none."""
+    """Return the names on a cycle of rules that consume each other's results, through this one; [] if there is none."""
     paths = [[definition.name, source] for source in definition.of]
     seen = set()
     while paths:

@@ -1,4 +1,4 @@
-"""Validates condition definitions, and builds the subscription that feeds each condition."""
+"""Validates the definitions of named rules (conditions), and builds the subscription that feeds each one."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ from cluster.wire.results import (
 NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
 TEXT_BYTES: Final = 4096
-"""Maximum size of a condition's filter and rule. Every change sends all definitions to every connection point."""
+"""Maximum size of a named rule and its filter. Every change sends all definitions to every connection point."""
 MAX_SOURCES: Final = 16
 UNRESTRICTED: Final = "all"
 NOTICES: Final = ("restarted", "full", "ended")
-"""Result types that report a condition's own status. They are not passed on to conditions chained with `of`."""
+"""Result types that report a named rule's own status. Rules that consume its results do not receive these."""
 
 _SHARED_BYTES = SHARED_ATTRIBUTE.encode()
 
 
 def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimits) -> Definition:
-    """Parse and validate a condition from its `filter then rule` text. Raises FilterError or RefusedError."""
+    """Parse and validate a named rule (condition) from `<filter> then <rule>`. Raises FilterError or RefusedError."""
     sources = tuple(sorted(set(of)))
     check_request(Define(0, "define", name, text, list(sources)))
     definition = Definition(name, *_canonical(text, limits), sources)
@@ -56,7 +56,7 @@ def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimit
 
 
 def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definition:
-    """Return the implicit condition that runs a subscription's `shared` rule. Raises FilterError.
+    """Define the hidden rule (condition) that serves all subscribers of the same `shared` rule. Raises FilterError.
 
     `receives` is the subscriber's receive permission. It is hashed into the condition's name, so only users with the
     same permission share state.
@@ -71,7 +71,7 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
 
 
 def _without_carried(filter: str) -> str:
-    """Remove a trailing `or not true and ...` branch from a canonical filter.
+    """Remove the never-true last branch (`or not true and ...`) in which a filter carries MQTT subscription options.
 
     A persistent MQTT session stores its subscription options in that branch (`mqtt/subscribing.py`), and they must not
     prevent it from sharing rule state with other subscribers.
@@ -84,12 +84,12 @@ def _without_carried(filter: str) -> str:
 
 
 def shared_form(definition: Definition) -> bytes:
-    """Return the encoded normal form that matches the results of a shared rule."""
+    """Return the encoded filter with which subscribers receive the results of a rule that they share."""
     return encode_normal(((OneOf(SHARED_ATTRIBUTE, (definition.name,)),),))
 
 
 def shared_name(encoded: bytes | None) -> str:
-    """Extract the condition name from the output of `shared_form`. Return "" for any other normal form."""
+    """Return the name of the shared rule whose results an encoded filter selects, or "" for any other filter."""
     if encoded is None or _SHARED_BYTES not in encoded:
         return ""
     match decode_normal(encoded):
@@ -100,7 +100,7 @@ def shared_name(encoded: bytes | None) -> str:
 
 
 def check_request(frame: Define) -> None:
-    """Validate the names and sizes in a Define frame. Raises FilterError or RefusedError."""
+    """Validate the names and sizes in a client's request about named rules. Raises FilterError or RefusedError."""
     if len(frame.of) > MAX_SOURCES:
         reason = f"'of' names {len(frame.of)} conditions, the limit is {MAX_SOURCES}"
         raise RefusedError(reason, code="too_many", limit=MAX_SOURCES)
@@ -143,14 +143,14 @@ def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
 
 
 def subscription_text(definition: Definition) -> str:
-    """Return the condition's subscription: its filter, restricted by its permission and sources, followed by its
-    rule.
+    """Return the subscription that feeds a named rule: its filter, narrowed by its receive permission and by the rules
+    whose results it consumes, followed by the rule.
     """
     return f"{text_of(_narrowed(definition))} then {definition.rule}"
 
 
 def check_subscription(definition: Definition, limits: FilterLimits) -> None:
-    """Raise FilterError if the filter, combined with the permission and sources, is too large or can never be true."""
+    """Raise FilterError if a named rule's filter, narrowed by its permission and inputs, is too large or never true."""
     if definition.receives == "none":
         raise FilterNotPermittedError("never true: this user receives nothing")
     if definition.receives == UNRESTRICTED and not definition.of:
@@ -181,7 +181,7 @@ def _narrowed(definition: Definition) -> Tree:
 
 
 def per_attributes(definition: Definition) -> frozenset[str]:
-    """Return the attributes whose value in a result equals their value in every reading that contributed to it.
+    """Return the attributes that a named rule groups by: a result has the same value as every reading behind it.
 
     These are the plain attributes in `per`, because each key has separate state. Grid cells do not count, nor do names
     that `show` or the result's metadata overwrite. A chained condition has none, because its sources may mix readings
@@ -200,7 +200,7 @@ def _per_attributes(rule: str) -> frozenset[str]:
 
 
 def scope_of(receives: str) -> str:
-    """Return the SCOPE_ATTRIBUTE value that tags the results of conditions running under this receive permission."""
+    """Return the tag on a named rule's results that identifies the receive permission under which the rule runs."""
     return UNRESTRICTED if receives == UNRESTRICTED else digest(receives.encode())
 
 

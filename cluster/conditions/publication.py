@@ -1,4 +1,4 @@
-"""Converts a condition's result to a publication, with its attributes, replacing key and time to live.
+"""Converts a result of a named rule (condition) to a publication, and decides how it is retained.
 
 Results are retained so that a new subscriber learns the current state:
 
@@ -39,7 +39,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class ResultLimits(NamedTuple):
-    """The configured limits that apply to a condition's results."""
+    """The configured limits that apply to the published results of a named rule (condition)."""
 
     filters: FilterLimits
     attributes: int
@@ -53,7 +53,7 @@ class ResultLimits(NamedTuple):
 class ResultPublication(NamedTuple):
     payload: bytes
     key: str
-    """The replacing key, or "" for none."""
+    """The retention key: this publication replaces the retained one with the same key. "" for none."""
     valid_for_ms: int
     """The time to live, or 0 if the publication is not retained."""
 
@@ -75,7 +75,7 @@ class ResultWriter:
         self._notice_per = [name for name in self._per if name not in _restricted_attributes(definition.receives)]
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
-        """Convert a result to a publication. `payload` and `accepted_us` belong to the emitted reading or report."""
+        """Convert a rule's result to a publication. `payload` and `accepted_us` are those of its reading or report."""
         own = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
         key = self._replacing_key(facts, own) if valid_for_ms else ""
@@ -105,7 +105,7 @@ class ResultWriter:
         return value
 
     def _key_attributes(self, facts: Facts) -> dict[str, Any]:
-        """Return the result's key as attributes named after `per`. A grid cell is given as its centre's coordinates."""
+        """Return a result's grouping key as attributes. A grid cell is given as its centre's coordinates."""
         if self._query.per is None or not facts.key:
             return {}
         named: dict[str, Any] = {}

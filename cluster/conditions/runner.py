@@ -1,4 +1,4 @@
-"""The internal client that runs one condition: it subscribes durably with the rule, and publishes the results.
+"""The internal client that runs one named rule (condition): it subscribes durably, and publishes the rule's results.
 
 The runner lives in a connection point and uses the same frames as the SDK. Persistence, recovery and migration
 therefore work as for any durable session. A runner object lasts for one connection.
@@ -26,7 +26,7 @@ from cluster.wire import columns, frames
 from cluster.wire.columns import UINT32, UINT64
 
 OF_READINGS, OF_RESULTS = 0, 1
-"""Subscription ids that encode a condition's input, raw readings or other results, so a restored session knows it."""
+"""The id of a named rule's subscription. It tells a restored session whether the input is readings or rule results."""
 TIME_BITS: Final = 36
 FRAME_RESULTS: Final = 64
 FRAME_BYTES: Final = 32 << 10
@@ -34,7 +34,7 @@ FRAME_BYTES: Final = 32 << 10
 
 
 def new_instance(generation: int, now_us: int) -> int:
-    """Return the publisher instance id for a new session of a condition.
+    """Return the publisher instance id, used for deduplication, for a new session that publishes a rule's results.
 
     The id includes the time. Otherwise subscribers that outlive a cluster's data would drop new results as duplicates.
     """
@@ -42,12 +42,12 @@ def new_instance(generation: int, now_us: int) -> int:
 
 
 def generation_of(instance: int) -> int:
-    """Extract the definition's generation from an id made by `new_instance`."""
+    """Extract the version (generation) of a rule's definition from a publisher id made by `new_instance`."""
     return instance >> TIME_BITS
 
 
 class QueuedResult(NamedTuple):
-    """A result in the session's queue. `failure` is the reason if the result reports that the rule has ended."""
+    """A rule's result that waits to be published. If it reports that the rule has ended, `failure` is the reason."""
 
     number: int
     position: int
@@ -56,7 +56,7 @@ class QueuedResult(NamedTuple):
 
 
 class ConditionRunner:
-    """The client-side state machine of one condition: it consumes server frames and returns client frames.
+    """The internal client of one named rule (condition), as a state machine: server frames in, client frames out.
 
     The constructor raises FilterError if the rule exceeds a limit.
     """
@@ -64,7 +64,7 @@ class ConditionRunner:
     def __init__(self, definition: Definition, limits: ResultLimits, frame_results: int) -> None:
         self.definition = definition
         self.report: ConditionReport | None = None
-        """The status to report to the coordinator; None until the subscription has been answered."""
+        """The rule's status, for the coordinator; None until the connection point has answered the subscription."""
         self._text = subscription_text(definition)
         self._writer = ResultWriter(definition, limits)
         self._frame_results = min(frame_results, FRAME_RESULTS)

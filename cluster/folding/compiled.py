@@ -63,11 +63,11 @@ _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "/": operator.truediv,
 }
 NOTHING: Attributes = {}
-"""The empty attributes used when a timer, not a reading, triggers an evaluation."""
+"""The empty attributes that an expression is evaluated on when a timer, not a publication, triggers it."""
 
 
 class RowMemory:
-    """Compiles expressions and manages the accumulators of their stateful functions (`last`, `mean`, `how_many`...).
+    """Compiles a rule's expressions, and updates the per-key state of their functions such as `last` and `mean`.
 
     Args:
         nodes: The expressions, which share accumulators for identical function calls.
@@ -107,7 +107,7 @@ class RowMemory:
         return [_new(function) for function in self._functions]
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
-        """Update the accumulators with a reading. Raises RefusedError if a window is full."""
+        """Update a key's windows, totals and last values with a reading. Raises RefusedError if a window is full."""
         for accumulator, function, operand in zip(memory, self._functions, self._operands, strict=True):
             if type(accumulator) is NewestValue:
                 assert isinstance(function, LastValue | LastTold)
@@ -149,7 +149,7 @@ class RowMemory:
         return soonest
 
     def record_result(self, memory: Memory) -> None:
-        """Record that a result was emitted: `told(x)` now returns the current value of `last(x)`."""
+        """Save the key's latest values when the rule emits a result, for the rule function `told(x)` to return."""
         for accumulator in memory:
             if type(accumulator) is NewestValue:
                 accumulator.told = accumulator.newest

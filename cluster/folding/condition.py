@@ -1,4 +1,4 @@
-"""The `when` rule (with `until`, `lasting` and `ended_for`): emits a result when a condition starts and ends.
+"""The `when` rule, an alarm: emits a result when a condition starts to hold for a key, and another when it ends.
 
 Each key has this state machine:
 
@@ -31,9 +31,9 @@ OFF, PENDING, ON, ENDING = range(4)
 class ConditionRow(FoldRow, array_like=True, tag=10):
     state: int = OFF
     state_us: int = NEVER
-    """The time at which PENDING or ENDING times out."""
+    """The time at which the delay before reporting the condition's start (`lasting`) or end (`ended_for`) is over."""
     since_us: int = 0
-    """The time at which the condition started or, in state ENDING, ended."""
+    """The time at which the condition started or, while its end is waiting to be reported, ended."""
     newest: Arrival | None = None
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
@@ -60,7 +60,7 @@ class ConditionRule(Rule):
         return self._evaluate(row, attributes, at_us)
 
     def fire(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
-        """Complete a PENDING or ENDING state that has timed out, then expire old window values and re-evaluate."""
+        """Report the condition's start or end if its delay is over, then expire window values and re-evaluate."""
         results = self._end_state(row, at_us)
         if self._memory.used:
             self._memory.expire(row.memory, at_us)
@@ -100,7 +100,7 @@ class ConditionRule(Rule):
         return [RuleResult("entered" if entered else "left", at_us, row.newest, since_us=row.since_us)]
 
     def postpone(self, row: ConditionRow, by_us: int) -> bool:
-        """Postpone the `lasting` or `ended_for` deadline. Window values still expire at their original times."""
+        """Extend the delay before the condition's start or end is reported. Window values still expire on time."""
         if row.state_us == NEVER:
             return False
         row.state_us += by_us

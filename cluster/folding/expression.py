@@ -80,8 +80,8 @@ class Aggregate(msgspec.Struct, frozen=True):
 
 
 class HowMany(msgspec.Struct, frozen=True):
-    """`how_many(name, condition)`: counts the values of `name` whose latest reading satisfies the optional
-    condition.
+    """`how_many(name, condition)`: counts the distinct values of an attribute, such as sensor ids, whose latest reading
+    satisfies the optional condition.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Runs one subscription's rule: keeps a row of state per key, and fires the rows' timers.
+"""Runs one subscription's stateful rule, such as an alarm: keeps state per grouping key, and fires the keys' timers.
 
 Readings are evaluated at their own timestamp. Timers fire on the rule's clock, which lags slightly, so a delayed
 reading can still prevent a silence alarm. At equal times, timers fire before the reading is processed. A reading with
@@ -47,7 +47,7 @@ AHEAD_US = 60 * SECOND
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
 TIMER_SLACK = 64
-"""The timer heap is rebuilt when it has this many entries more than four times the number of keys."""
+"""A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * keys + this number."""
 ONE_KEY = key_of_values(())
 FORMAT = 1
 
@@ -64,7 +64,7 @@ class FoldState(msgspec.Struct, array_like=True):
     rows: dict[Key, AnyRow]
     waiting: list[tuple[int, Arrival]]
     pause: tuple[int, int] = (0, 0)
-    """Start and end of the most recent outage; see `Fold.pause`."""
+    """Start and end of the most recent outage, during which no reading could reach the rule; see `Fold.pause`."""
     parts: int = 0
 
 
@@ -77,7 +77,7 @@ class FoldChanges:
     """The changes to a rule's state since it was last persisted."""
 
     rows: dict[Key, list[RowStep] | None]
-    """The inputs applied to each changed key, or None if its row must be rewritten or deleted as a whole."""
+    """The readings and timers applied to each changed key, or None if its state must be rewritten or deleted whole."""
     waiting: dict[Arrival, int | None]
     """The timestamp of each reading added to the reorder buffer, or None for a reading removed from it."""
 
@@ -127,10 +127,10 @@ class Fold:
         """Changes that are not yet persisted; None if the rule is not durable."""
         self._is_full = False
         self._timers: list[tuple[int, Key]] = []
-        """A heap of (due time, key). Only the entry in `_scheduled` is live; it may fire early, but never late."""
+        """A heap of (due time, key). Entries not in `_scheduled` are stale. An entry may be early, but never late."""
         self._scheduled: dict[Key, int] = {}
         self._waiting: list[tuple[int, str, int, int, Arrival, dict[str, Any], bool]] = []
-        """The reorder buffer of an `ordered` rule: a heap of the readings that the clock has not reached."""
+        """For a rule with the `ordered` option: a heap of the readings buffered until the clock reaches them."""
         self._sweep_us = since_us + self.limits.forget_us
         for key in query.expected_keys():
             row = self._rule.new(since_us)
@@ -181,7 +181,7 @@ class Fold:
         return self._numbered(self._advance_clock(clock_us))
 
     def pause(self, begin_us: int, end_us: int) -> None:
-        """Exclude an outage, when no reading could arrive, from the `silent`, `lasting` and `ended_for` timers."""
+        """Extend the rule's silence and alarm timers by the length of an outage, when no reading could arrive."""
         if self.query.at is not None or end_us <= begin_us:
             return
         self._rule.set_pause((begin_us, end_us))
@@ -199,7 +199,7 @@ class Fold:
         return self._numbered(results)
 
     def describe(self, key: Key | None, now_us: int) -> str:
-        """Describe a key's state for a user who asks why there was no result. `key` is a value of `last_key`."""
+        """Describe a key's state for a user who asks why the rule emitted nothing. Take `key` from `last_key`."""
         if key is None:
             return "it is buffered for ordering, or lacks an attribute of 'per' or 'at'"
         row = self.rows.get(key)
@@ -360,7 +360,7 @@ class Fold:
     # Serialisation -------------------------------------------------------------------------------------------------
 
     def head(self) -> FoldState:
-        """Return the serialisable state without the per-key rows and the buffered readings."""
+        """Return the rule's serialisable state, without the per-key state and the buffered readings."""
         pause, parts = self._rule.pause, self.limits.parts
         return FoldState(FORMAT, self.query.text, self.emitted, self.clock_us, self._is_full, {}, [], pause, parts)
 
@@ -401,8 +401,8 @@ class Fold:
             heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, attributes, False))
 
     def _replay(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
-        """Replay logged inputs with the limits that applied then. Their results were already emitted, and are
-        dropped.
+        """Replay a key's logged readings and timers, under the limits that applied then. Their results were already
+        emitted, and are dropped.
         """
         rule = _rule_of(self.query, FoldLimits(parts=found.parts), self._context)
         rule.set_pause(found.pause)

@@ -26,7 +26,7 @@ MAX_KEY_PARTS = 8
 METRES_PER_DEGREE = math.pi * geo.EARTH_RADIUS_METRES / 180
 
 _BEFORE_DATE_LINE = 180 - 1e-9
-"""The largest longitude in the last grid column. Exactly 180 wraps around to the first column."""
+"""A longitude just west of the date line, in the grid's last column. Exactly 180 would wrap to the first column."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Scalar]).decode
@@ -85,7 +85,7 @@ KeyPart = AttributeKey | PublisherKey | GridCell
 
 
 class Per(msgspec.Struct, frozen=True):
-    """A parsed `per` clause. With no parts (`per all`), all readings share one key."""
+    """A rule's parsed `per` clause, which groups readings by key. With `per all`, all readings share one key."""
 
     parts: tuple[KeyPart, ...]
 

@@ -31,7 +31,7 @@ class TimeKeywords(TypedDict, total=False):
     at: str
     """The attribute that holds the event time, in seconds since 1970."""
     late: Duration
-    """The allowed lateness of readings, when `at` is given."""
+    """How late a reading may arrive, measured in the event time of the attribute that `at` names."""
     shared: bool
     """Share one state among all subscribers of this filter and rule. The state outlives their connections."""
 
@@ -69,7 +69,7 @@ class TopKeywords(TimeKeywords, total=False):
     """The ranking expression and direction: "no2 desc" for the highest values, "no2 asc" for the lowest."""
     within: Required[Duration]
     distinct: str
-    """An attribute. Only the best reading for each of its values is ranked."""
+    """An attribute, such as "station". Only the best reading for each of its values is ranked."""
     per: str | Sequence[str]
 
 
@@ -86,12 +86,12 @@ class EveryKeywords(TimeKeywords, total=False):
 
     every: Required[Duration]
     latest: str
-    """An attribute. Only the newest reading for each of its values is delivered."""
+    """An attribute, such as "station". Each period delivers only the newest reading for each of its values."""
     urgent: Condition
 
 
 class OnlyKeywords(TimeKeywords, total=False):
-    """Keywords of the `only` rule, which filters readings by a stateful condition such as `abs(x - told(x)) >= 5`."""
+    """Keywords of the `only` rule, which filters readings by a condition that may depend on earlier readings."""
 
     only: Required[Condition]
     per: str | Sequence[str]
@@ -102,7 +102,7 @@ class ShowKeywords(TimeKeywords, total=False):
 
     show: Required[str | Sequence[str]]
     within: Duration
-    """The window length. Defaults to one period of `every`, or to all readings without `every`."""
+    """The time window to aggregate. Defaults to the reporting interval `every`, or without one to all readings."""
     every: Duration
     """The reporting interval. By default, every reading triggers a report."""
     per: str | Sequence[str]

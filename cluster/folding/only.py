@@ -50,7 +50,7 @@ class OnlyRule(Rule):
         return [RuleResult("reading", at_us, arrival)]
 
     def is_empty(self, row: OnlyRow) -> bool:
-        """Return whether the condition is stateless, so that the key needs no row."""
+        """Return whether the condition ignores earlier readings, so that no state needs to be kept for the key."""
         return not self._memory.used
 
     def describe(self, row: OnlyRow, now_us: int) -> str:

@@ -1,4 +1,4 @@
-"""The `every` rule (with `latest` and `urgent`): buffers readings and releases them once per period.
+"""The `every` rule, which batches: it buffers a subscription's readings and releases them once per period.
 
 An urgent reading is released immediately, after the buffered readings of the same publisher, which preserves
 per-publisher order. No reading is dropped, except that `latest` keeps only the newest for each value of an attribute.
@@ -25,7 +25,7 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
     held: dict[str, dict[int, Arrival]] = msgspec.field(default_factory=dict)
     """The buffered readings, by publisher and then by arrival index."""
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
-    """For each value of the `latest` attribute, the publisher and arrival index of its buffered reading."""
+    """Where the buffered reading for each value of the `latest` option's attribute is: (publisher, arrival index)."""
     next_place: int = 0
     count: int = 0
     bytes: int = 0
@@ -69,7 +69,7 @@ class PeriodRule(Rule):
         return []
 
     def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
-        """Drop the buffered reading with the same `latest` value. Readings without the attribute replace each other."""
+        """Drop the buffered reading that a new one supersedes: it has the same value (or none) for `latest`."""
         key = key_of_values((name,))
         before = row.places.get(key)
         if before is not None:

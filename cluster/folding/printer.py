@@ -94,5 +94,5 @@ def _inside(node: Node, level: int) -> str:
 
 
 def _tail(node: Tested, *, negated: bool) -> str:
-    """Format a test without its operand, such as ` in (1, 2)`."""
+    """Format a predicate without the value that it tests, such as ` in (1, 2)`."""
     return filter_text_of(Not(node.predicate) if negated else node.predicate).removeprefix(TESTED)

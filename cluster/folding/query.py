@@ -44,7 +44,7 @@ MAX_AT_MOST = 1_000_000
 MAX_EXPECTED = 10_000
 MAX_SHOWN = 16
 MAX_PANES = 10_000
-"""Maximum ratio of `within` to `every` in a `show` rule."""
+"""Maximum number of reporting periods (`every`) in the window (`within`) of an aggregating `show` rule."""
 
 
 class Shown(msgspec.Struct, frozen=True):
@@ -110,7 +110,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
         return self.text
 
     def expected_keys(self) -> list[Key]:
-        """Return the encoded keys that the `expect` option lists or covers."""
+        """Return the encoded keys that the `expect` option says to watch for silence before their first reading."""
         if isinstance(self.expect, ExpectedKeys):
             return [key_of_values((value,)) for value in self.expect.values]
         if isinstance(self.expect, ExpectedBox):

@@ -26,7 +26,7 @@ HEAD, ROW, WAITING = b"h", b"r", b"w"
 SMALL_ROW_BYTES = 512
 """A key's state up to this size is always rewritten as a whole, without a log of inputs."""
 MAX_STEPS = 1000
-"""Maximum number of inputs logged after a row's snapshot. This bounds the replay time."""
+"""Maximum number of readings and timers logged after a snapshot of a key's state. This bounds the replay time."""
 
 FoldRecord = tuple[bytes, int, bytes]
 
@@ -39,7 +39,7 @@ _waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
 
 @dataclass(slots=True)
 class _LargeRow:
-    """The log capacity left before a large row needs a new snapshot, and the last part number written."""
+    """For a key stored as a snapshot plus a log: the space left in the log, and the number of its last record."""
 
     bytes_left: int
     steps_left: int = MAX_STEPS
@@ -83,7 +83,7 @@ class FoldRecorder:
         self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
 
     def drop_steps(self) -> None:
-        """Force new snapshots of all large rows, because a setting that replaying their logs depends on has changed."""
+        """Force a new snapshot of each key that has a log, because a setting that affects log replay has changed."""
         self._changes.rows.update(dict.fromkeys(self._large))
 
     def take(self) -> tuple[list[bytes], list[FoldRecord]]:

@@ -20,7 +20,7 @@ from cluster.language.context import Context
 
 
 class ReportRow(FoldRow, array_like=True, tag=17):
-    """The per-key state of a periodic `show` rule. Periods are numbered from the Unix epoch."""
+    """The per-key state of a `show` rule, which reports aggregates periodically. Periods are numbered from 1970."""
 
     panes: dict[int, list[Tally]] = msgspec.field(default_factory=dict)
     """The partial aggregates of each period."""
@@ -125,7 +125,7 @@ class RunningReportRule(Rule):
         ]
 
     def is_empty(self, row: RunningReportRow) -> bool:
-        """Return False, because the aggregates include at least one reading."""
+        """Return False, so that the key's state is kept: its aggregates include at least one reading."""
         return False
 
     def describe(self, row: RunningReportRow, now_us: int) -> str:

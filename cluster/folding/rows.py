@@ -28,9 +28,9 @@ class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class RuleResult(msgspec.Struct, gc=False):
     what: str
-    """The result type: entered, left, silent, back, reading, urgent, report or full."""
+    """The result type: entered or left (an alarm), silent or back (a key), reading, urgent, report or full."""
     at_us: int
-    """The time at which the result became true."""
+    """The time of the event that the result reports, such as an alarm's start, in microseconds."""
     arrival: Arrival | None = None
     """The reading that the result refers to; None for a report, and for a key that never sent a reading."""
     key: Key | None = None
@@ -67,9 +67,9 @@ def size_of(arrival: Arrival | None) -> int:
 class FoldLimits(msgspec.Struct, frozen=True):
     keys: int = 10_000
     parts: int = 10_000
-    """Maximum number of `top` candidates, values in a window, or buffered readings."""
+    """Maximum number of items in a rule's ranking (`top`), sliding window or buffer of readings."""
     forget_us: int = 7 * 86_400 * 1_000_000
-    """A key that is idle for this long is evicted, unless its condition is active or it is listed in `expect`."""
+    """A key's state is evicted after this idle time, unless its alarm is active or the `expect` option lists it."""
 
 
 class FoldBudget:
@@ -114,28 +114,28 @@ class Rule:
     by_clock = False
     """If true, only the rule's clock fires timers, and out-of-order readings keep their own timestamps."""
     pause = (0, 0)
-    """Start and end of the most recent outage, during which no reading could arrive."""
+    """Start and end of the most recent outage, during which no reading could reach the rule."""
 
     def set_pause(self, pause: tuple[int, int]) -> None:
         """Record the most recent outage, during which no reading could arrive."""
         self.pause = pause
 
     def deadline(self, at_us: int, length_us: int) -> int:
-        """Return the expiry time of a timer that starts at `at_us`, not counting time spent in the outage."""
+        """Return the expiry time of a timer that starts at `at_us`, not counting time in the most recent outage."""
         begin_us, end_us = self.pause
         if at_us >= end_us or not length_us:
             return at_us + length_us
         return at_us + length_us + end_us - max(at_us, begin_us)
 
     def postpone(self, row: Any, by_us: int) -> bool:
-        """Postpone the key's `silent`, `lasting` and `ended_for` deadlines, and return whether it had any."""
+        """Postpone the key's silence and alarm deadlines after an outage, and return whether it had any."""
         return False
 
     def new(self, at_us: int) -> Any:
         raise NotImplementedError
 
     def expect(self, row: Any) -> None:
-        """Mark the key as listed in `expect`, so that it is watched before its first reading."""
+        """Mark the key as listed in the rule's `expect` option, so it is watched before its first reading."""
         raise NotImplementedError
 
     def take(self, row: Any, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -147,7 +147,7 @@ class Rule:
         raise NotImplementedError
 
     def is_empty(self, row: Any) -> bool:
-        """Return whether the key's state equals the initial state, so that its row can be deleted."""
+        """Return whether the key's state equals the initial state, so that it need not be stored."""
         raise NotImplementedError
 
     def is_evictable(self, row: Any) -> bool:

@@ -31,7 +31,7 @@ class SilenceRule(Rule):
         return SilenceRow(time_us=at_us, heard_us=at_us, due_us=at_us + self._silent_us)
 
     def expect(self, row: SilenceRow) -> None:
-        """Mark the key as listed in `expect`, so that it is never evicted."""
+        """Mark the key as listed in the rule's `expect` option, so that its state is never evicted."""
         row.is_expected = True
 
     def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -56,7 +56,7 @@ class SilenceRule(Rule):
         return False
 
     def is_evictable(self, row: SilenceRow) -> bool:
-        """Return whether the key may be evicted, which is the case unless `expect` lists it."""
+        """Return whether an idle key's state may be evicted: yes, unless the rule's `expect` option lists it."""
         return not row.is_expected
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
@@ -70,14 +70,14 @@ class SilenceRule(Rule):
 
 
 class WatchedRow(FoldRow, array_like=True, tag=12, kw_only=True):
-    """The per-key state of a `when` rule that has the `silent` option."""
+    """The per-key state of an alarm (`when` rule) that also detects silence."""
 
     condition: ConditionRow
     silence: SilenceRow
 
 
 class WatchedConditionRule(Rule):
-    """Runs a `when` rule and a `silent` rule on the same keys, independently of each other."""
+    """Runs an alarm (`when`) and a silence detector (`silent`) on the same keys, independently of each other."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         self.condition = ConditionRule(query, limits, context)
@@ -122,7 +122,7 @@ class WatchedConditionRule(Rule):
         return False
 
     def is_evictable(self, row: WatchedRow) -> bool:
-        """Return whether the key may be evicted: its condition is off and `expect` does not list it."""
+        """Return whether an idle key may be evicted: its alarm is off and the `expect` option does not list it."""
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
     def describe(self, row: WatchedRow, now_us: int) -> str:

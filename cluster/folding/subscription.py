@@ -35,12 +35,12 @@ def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple
 
 
 def may_be_shared(text: str) -> bool:
-    """Return False if `is_shared` is certainly false, without parsing. JSON could hide the word `shared` in escapes."""
+    """Return False if the subscription certainly has no rule with the option `shared`. Cheaper than parsing it."""
     return "shared" in text.lower() or text.startswith("{")
 
 
 def is_shared(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> bool:
-    """Return whether a subscription's rule has the option `shared`. A malformed subscription gives False."""
+    """Return whether a subscription's rule shares its state among subscribers (`shared`). False if it is malformed."""
     if not may_be_shared(text):
         return False
     try:

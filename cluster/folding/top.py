@@ -34,11 +34,11 @@ class Candidate(msgspec.Struct, array_like=True):
     arrival: Arrival
     given: bool = False
     outranked: int = 0
-    """Without `distinct`: the number of newer readings that rank at least as high."""
+    """The number of newer readings that rank at least as high as this one. Unused with the `distinct` option."""
     name: Key = b""
-    """The encoded value of the `distinct` attribute."""
+    """This reading's encoded value of the attribute that the rule's `distinct` option names."""
     outranked_by: set[Key] = msgspec.field(default_factory=set)
-    """With `distinct`: the attribute values of the newer readings that rank at least as high."""
+    """The values that newer readings of at least this rank have for the attribute in the `distinct` option."""
 
 
 _score = attrgetter("score")

@@ -25,12 +25,12 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
 
     older_times: list[int] = msgspec.field(default_factory=list)
     older: list[Number] = msgspec.field(default_factory=list)
-    """The older stack, oldest last. Each entry is the aggregate of its value and all newer values in this stack."""
+    """The queue's older stack, oldest last. Each entry aggregates its value and all newer values in this stack."""
     newer_times: list[int] = msgspec.field(default_factory=list)
     newer: list[Number] = msgspec.field(default_factory=list)
-    """The newer stack of raw values, newest last."""
+    """The window's recently added values, newest last: the newer stack of a two-stack queue."""
     newer_total: Number = 0
-    """The aggregate of the newer stack, if that is not empty."""
+    """The sum, minimum or maximum of the values in `newer`, if there are any."""
 
     def __len__(self) -> int:
         return len(self.older) + len(self.newer)
@@ -118,14 +118,14 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
 
 
 class NewestValue(msgspec.Struct, array_like=True, tag=3):
-    """The state of `last(x)` and `told(x)`: an attribute's latest value, and its value at the last emitted result."""
+    """An attribute's latest value, for the rule function `last`, and its value at the last result, for `told`."""
 
     newest: Scalar | None = None
     told: Scalar | None = None
 
 
 class Members(msgspec.Struct, array_like=True, tag=4):
-    """The state of `how_many`: whether each sensor's latest reading satisfies the condition, and how many do."""
+    """The state of the rule function `how_many`: which sensors' latest readings satisfy its condition, and how many."""
 
     satisfied: dict[Scalar, bool] = msgspec.field(default_factory=dict)
     count: int = 0

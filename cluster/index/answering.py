@@ -1,4 +1,4 @@
-"""Writes the columns of a match result for an exit point.
+"""Serialises a batch's matches as the columns of the result message that a matcher sends to an exit point.
 
 The output is a header of HEAD_BYTES followed by these columns, each sized for its maximum length (`answers.py` computes
 the same offsets). A run is the hits of one publication for one client.
@@ -33,7 +33,7 @@ def answer(
     wanted: int,
     target: int,
 ) -> int:
-    """Write a match result to `target`, and return the number of publications in it.
+    """Write a batch's matches to `target` as result message columns, and return the number of publications written.
 
     The header receives the number of publications with hits, then the numbers of publications, runs, hits and payload
     bytes written. The payload is not copied if it equals the whole batch.

@@ -14,7 +14,7 @@ HEAD = 5
 """Size of a result's header in 64-bit words (`answering.HEAD_BYTES`)."""
 
 Columns = tuple[bytes, bytes, bytes, bytes, bytes, bytes, bytes]
-"""The columns of `messages.Result`, in field order."""
+"""The binary columns of the Result message, which carries matches to an exit point, in field order."""
 
 NOTHING: Columns = (b"", b"", b"", b"", b"", b"", b"")
 
@@ -27,7 +27,7 @@ def answer(
     send_all: bool = False,
     buffer: ReusableBuffer | None = None,
 ) -> tuple[int, Columns]:
-    """Return the number of matching publications in these ranges of the batch, and the result columns.
+    """Encode the matches in these ranges of a batch. Return the count of matching publications, and the columns.
 
     Takes about a nanosecond per hit and a few per publication.
 

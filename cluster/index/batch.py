@@ -86,7 +86,7 @@ class DecodedBatch:
         words = 3 * count + 3 + 4 * max(attributes, 0)
         memory = self._memory = Memory(words) if buffer is None else buffer.take(words)
         self.at = memory.at
-        """The address of the output of `walk.walk`, valid while this object is alive."""
+        """The memory address of the parsed publications (see `walk.walk`), valid while this object is alive."""
         refused = kernels.walk(
             payload,
             size if attributes >= 0 else -1,

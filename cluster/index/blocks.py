@@ -1,4 +1,4 @@
-"""Searches a cluster's tree for one publication, and sets a bit for each matching subscription."""
+"""Searches one R-tree of filter conjunctions for one publication, and sets a bit for each matching subscription."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from cluster.index.machine import (
 from cluster.index.structures import B_CAPACITY, B_COUNT, B_ITEMS, B_RESIDUE, CODES_BYTES, FAN
 
 _DENSE = 16
-"""If a leaf's hits times this exceed the number of order leaves, scanning the whole bitmap beats tracking leaves.
+"""The whole match bitmap is scanned if one R-tree leaf's matches, times this, exceed the number of bitmap sections.
 
 With 48, the geofence workload spent 40 % of its time scanning 400 leaves for 20 hits.
 """
@@ -54,7 +54,7 @@ _WHOLE_COLUMNS_MAX = 6  # with more columns, a whole block almost never matches
 
 @compiled
 def hit(m: int, slot: int, conjunction: int) -> None:
-    """Set the hit bit of a conjunction's subscription, and flag its leaf in the order as touched."""
+    """Mark a conjunction's subscription in the match bitmap, and flag that section of the bitmap for scanning."""
     position = load32(m + C_POSITION + 4 * conjunction)
     word = m + O_BITS + BITS_STEP * slot + 8 * (position >> 6)
     store64(word, load64(word) | 1 << (position & 63))
@@ -63,7 +63,7 @@ def hit(m: int, slot: int, conjunction: int) -> None:
 
 @compiled
 def _hit_many(m: int, slot: int, items: int, mask: int, count: int) -> None:
-    """Set the hit bits of a leaf's entries in `mask`, without the touched flags, which a full scan does not need."""
+    """Mark the R-tree leaf entries in `mask` as matches, without flagging bitmap sections: all will be scanned."""
     bits = m + O_BITS + BITS_STEP * slot
     if count_bits(mask) == count:
         for place in range(count):
@@ -104,7 +104,7 @@ def _at_least(at: int, count: int, value: float) -> int:
 
 @compiled
 def _compare_codes(m: int, leaf: int, words: int, columns: int, mask: int) -> int:
-    """Narrow `mask` to the entries of a 64-entry leaf whose bounds contain the values in S_VALUES.
+    """Narrow `mask` to the entries of a 64-entry R-tree leaf whose ranges contain the publication's values.
 
     Compares the one-byte codes first, and the exact bounds only where a code is equal.
     """
@@ -139,7 +139,7 @@ def _compare_codes(m: int, leaf: int, words: int, columns: int, mask: int) -> in
 
 @compiled
 def search_leaf(m: int, slot: int, leaf: int, words: int, columns: int, whole: bool, payload: int) -> int:
-    """Record a hit for each entry of a leaf that matches the values in S_VALUES, and return the number of hits.
+    """Mark the entries of an R-tree leaf that match the publication's values (S_VALUES), and return their number.
 
     Args:
         leaf: The leaf's address.
@@ -181,7 +181,7 @@ def search_leaf(m: int, slot: int, leaf: int, words: int, columns: int, whole: b
 
 @compiled
 def _verify(m: int, slot: int, items: int, guards: int, mask: int, payload: int) -> int:
-    """Evaluate the full records of the entries in `mask`. Record a hit for each match, and return their number."""
+    """Fully evaluate the candidate conjunctions in `mask`, mark those that match, and return their number."""
     stamp = load64(m + H_STAMP)
     checked = 0
     held = 0
@@ -207,7 +207,7 @@ def _verify(m: int, slot: int, items: int, guards: int, mask: int, payload: int)
 
 @compiled
 def children(m: int, node: int, words: int, columns: int) -> tuple[int, int]:
-    """Return two bitmasks of a node's children: those that may match S_VALUES, and those that match entirely."""
+    """Return bitmasks of an R-tree node's children: those where some entries may match, and those where all do."""
     count = load32(node + B_COUNT)
     capacity = load32(node + B_CAPACITY)
     some = -1 if count == FAN else (1 << count) - 1
@@ -231,7 +231,7 @@ def children(m: int, node: int, words: int, columns: int) -> tuple[int, int]:
 
 @compiled
 def prefetch_block(m: int, block: int) -> None:
-    """Prefetch a block's header and, in case it is a leaf, its codes."""
+    """Prefetch an R-tree node's header into the CPU cache and, in case it is a leaf, its quantised bounds."""
     codes = tiles.codes_at(0)
     prefetch(m + block)
     prefetch(m + block + 64)
@@ -241,7 +241,7 @@ def prefetch_block(m: int, block: int) -> None:
 
 @compiled
 def prefetch_leaf(m: int, leaf: int, columns: int) -> None:
-    """Prefetch the entries and codes of a 64-entry leaf."""
+    """Prefetch the entries and quantised bounds of a 64-entry R-tree leaf into the CPU cache."""
     for line in range(0, B_ITEMS + 4 * FAN, 64):
         prefetch(m + leaf + line)
     codes = m + tiles.codes_at(leaf)
@@ -251,7 +251,7 @@ def prefetch_leaf(m: int, leaf: int, columns: int) -> None:
 
 @compiled
 def search_tree(m: int, slot: int, root: int, height: int, words: int, columns: int, payload: int) -> int:
-    """Search the tree under `root` for the values in S_VALUES, and return the number of hits."""
+    """Search the R-tree under `root` for the publication's values (S_VALUES), and return the number of matches."""
     # Each stack entry is a block's ref, with `height << 1 | whole` in its low bits.
     stack = m + S_STACK
     store64(stack, root | height << 1)

@@ -89,7 +89,7 @@ class _Checker:
         return float(struct.unpack_from("<d", self._map, place)[0])
 
     def _own(self, cell: int) -> int:
-        """Return the block ref stored in a cell, checking that the block has no other owner."""
+        """Return the offset of the memory block that the word `cell` points to, checking that it has no other owner."""
         ref = self._get(cell)
         assert ref >= at.POOL, f"cell {cell:#x} holds no block"
         assert ref not in self._blocks, f"block {ref:#x} has two owners"
@@ -233,7 +233,7 @@ class _Checker:
     def _check_block(
         self, block: int, parent: int, cluster: int, height: int, words: list[int]
     ) -> tuple[list[int], list[tuple[float, float]]]:
-        """Check a subtree, and return its conjunctions and its minimum and maximum bound per column."""
+        """Check an R-tree subtree, and return its conjunctions and its minimum and maximum bound per column."""
         count = self._get32(block + B_COUNT)
         capacity = self._get32(block + B_CAPACITY)
         assert 1 <= count <= capacity, f"block {block:#x} holds {count} of {capacity}"
@@ -281,7 +281,7 @@ class _Checker:
         ]
 
     def _check_codes(self, leaf: int, columns: int, count: int) -> None:
-        """Check that the codes of a 64-entry leaf are the correctly quantised bounds."""
+        """Check that the quantised bounds (codes) of a 64-entry R-tree leaf agree with its exact bounds."""
         ranges = leaf + B_ITEMS + 512
         for column in range(columns):
             start, scale = self._double(ranges + 16 * column), self._double(ranges + 16 * column + 8)

@@ -7,4 +7,4 @@ from typing import Any
 from numba import njit
 
 compiled: Any = njit(nogil=True, error_model="numpy", no_cpython_wrapper=True, no_cfunc_wrapper=True)
-"""Compiles a function lazily, when `generate.py` compiles an entry point that calls it."""
+"""Decorator that has numba compile a function once `generate.py` compiles an entry point that calls it."""

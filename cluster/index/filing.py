@@ -1,4 +1,4 @@
-"""Files each conjunction in the cluster with the lowest estimated matching cost.
+"""Chooses the R-tree (cluster) that indexes each conjunction of a filter, by the lowest estimated matching cost.
 
     FULL    the cluster key has all the conjunction's predicates and range columns. A cluster visit has a fixed
             cost, so this pays off when many conjunctions (siblings) share the key
@@ -178,7 +178,7 @@ def _rank(m: int, sample: int, value: float) -> float:
 
 @compiled
 def range_share(m: int, attribute: int, low: float, high: float) -> float:
-    """Return the estimated share of an attribute's values in a range."""
+    """Estimate the fraction of an attribute's published values that fall in a range."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
     if sample == 0 or load64(m + sample + 8) < 16:
         return 0.1 if low > -_INFINITY and high < _INFINITY else 0.5
@@ -188,7 +188,7 @@ def range_share(m: int, attribute: int, low: float, high: float) -> float:
 
 @compiled
 def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
-    """Seed an attribute's sample with a filter's bounds, until enough publications have been seen."""
+    """Add a filter's bounds to an attribute's value sample, as a stand-in until enough publications have been seen."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
     if sample == 0:
         if load32(m + A_USES + 4 * attribute) < _SAMPLE_FROM_USES:
@@ -205,7 +205,7 @@ def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
 
 @compiled
 def _plan(m: int, record: int) -> None:
-    """Extract a record's predicates and ranges into S_PLAN, and hash them into a signature."""
+    """Copy a conjunction's predicates and ranges to the scratch area S_PLAN, and hash its shape into a signature."""
     plan = m + S_PLAN
     predicates = 0
     ranges = 0
@@ -248,13 +248,13 @@ def _plan(m: int, record: int) -> None:
 
 @compiled
 def _counter(m: int) -> int:
-    """Return the address of the count of conjunctions that have the signature in S_PLAN."""
+    """Return the address of the counter of conjunctions with the same shape as the one being indexed."""
     return m + COUNTERS + 4 * (load64(m + S_PLAN + _SIGNATURE) & (_COUNTERS - 1))
 
 
 @compiled
 def _best_predicate(m: int) -> int:
-    """Return the index in S_PLAN of the most selective predicate, preferring earlier ones unless clearly worse."""
+    """Return the position of the conjunction's most selective predicate, preferring earlier ones in a near tie."""
     best = 0
     for index in range(1, load64(m + S_PLAN + _N_PREDICATES)):
         share = load_double(m + S_PLAN + _PREDICATES + 16 * index + 8)
@@ -265,7 +265,7 @@ def _best_predicate(m: int) -> int:
 
 @compiled
 def _full_cost(m: int) -> float:
-    """Estimate the cost of the FULL choice for the conjunction in S_PLAN, given its current sibling count."""
+    """Estimate the matching cost of indexing the conjunction under all its predicates and ranges (choice FULL)."""
     plan = m + S_PLAN
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
@@ -314,7 +314,7 @@ def _one_range_cost(m: int, index: int) -> float:
 
 @compiled
 def _choose(m: int) -> None:
-    """Choose the cheapest way to file the conjunction in S_PLAN, and store the choice there."""
+    """Choose the cheapest key under which to index the conjunction in the scratch area S_PLAN, and store it there."""
     plan = m + S_PLAN
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
@@ -345,7 +345,7 @@ def _choose(m: int) -> None:
 
 @compiled
 def _put_range(m: int, index: int, columns: int) -> int:
-    """Append a range's columns to S_KEY and its bounds to S_VALUES, and return the new column count."""
+    """Add a numeric range to the R-tree key and entry being built, one column per bound. Return the column count."""
     key = m + S_KEY
     start = key + KEY_WORDS + 8 * load32(key + KEY_COUNTS + 4)
     place = m + S_PLAN + _RANGES + _BYTES_RANGE * index
@@ -363,7 +363,7 @@ def _put_range(m: int, index: int, columns: int) -> int:
 
 @compiled
 def _make_key(m: int) -> int:
-    """Write the chosen cluster's key to S_KEY and the entry's bounds to S_VALUES.
+    """Build the key of the R-tree chosen for a conjunction (in S_KEY), and the conjunction's bounds (in S_VALUES).
 
     Returns `guard << 1 | has_residue`. The guard is an index into LIVE that is tested before verifying the record: the
     next most selective equality, an attribute's presence, or 0 (always true).
@@ -428,7 +428,7 @@ def _make_key(m: int) -> int:
 
 @compiled
 def file(m: int, conjunction: int) -> None:
-    """Insert a new conjunction into its best cluster. Its record must already exist."""
+    """Insert a new conjunction into the R-tree that is cheapest for it. Call `records.build` for it first."""
     record = load64(m + C_RECORD + 8 * conjunction)
     _plan(m, record)
     for index in range(load64(m + S_PLAN + _N_RANGES)):
@@ -449,7 +449,7 @@ def _enter(m: int, conjunction: int) -> None:
 
 @compiled
 def unfile(m: int, conjunction: int) -> None:
-    """Remove a conjunction from its cluster, and decrement its sibling count."""
+    """Remove a conjunction from its R-tree, and decrement the count of conjunctions with the same shape."""
     _plan(m, load64(m + C_RECORD + 8 * conjunction))
     at = _counter(m)
     store32(at, load32(at) - 1)
@@ -458,7 +458,7 @@ def unfile(m: int, conjunction: int) -> None:
 
 @compiled
 def _present_cost(m: int, cluster: int) -> float:
-    """Estimate the cost of the conjunction in S_PLAN in its current cluster."""
+    """Estimate what a conjunction costs per publication in the R-tree that currently indexes it."""
     plan = m + S_PLAN
     key = load64(m + K_KEY + 8 * cluster)
     columns = tiles.key_columns(m, key)
@@ -486,7 +486,7 @@ def _present_cost(m: int, cluster: int) -> float:
 
 @compiled
 def _refile(m: int, conjunction: int) -> None:
-    """Move a conjunction to a clearly better cluster, if there is one."""
+    """Move a conjunction to another R-tree, if matching it there is clearly cheaper."""
     _plan(m, load64(m + C_RECORD + 8 * conjunction))
     if load64(m + S_PLAN + _N_PREDICATES) + load64(m + S_PLAN + _N_RANGES) < 1:
         return
@@ -526,7 +526,7 @@ def _sweep_is_due(m: int) -> bool:
 
 @compiled
 def sweep(m: int, steps: int) -> bool:
-    """Re-evaluate the cluster choice of up to `steps` conjunctions, if a sweep is due or in progress.
+    """Reconsider where up to `steps` conjunctions are indexed, if a pass over all of them is due or in progress.
 
     Returns whether the sweep has more to do.
     """

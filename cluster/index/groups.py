@@ -1,4 +1,4 @@
-"""Searches a cluster for a group of up to 16 publications at once. Each publication has a slot in the group.
+"""Searches one R-tree of filter conjunctions for up to 16 publications at once, each in a numbered slot.
 
 This applies only to clusters with nothing but numeric ranges. Each block is compared with all publications while it is
 in the L1 cache. An entry's result is a 16-bit mask of slots, so its subscription is looked up only once.
@@ -73,7 +73,7 @@ _ALL_SLOTS = (1 << SLOTS) - 1
 
 @compiled
 def take_columns(m: int, words: int, columns: int) -> int:
-    """Prepare a group search of a cluster, and return the mask of slots that have a number in every column."""
+    """Prepare an R-tree search for 16 publications. Return a bitmask of those with a number for all its attributes."""
     slots = _ALL_SLOTS
     for column in range(columns):
         word = load64(words + 8 * column)
@@ -86,7 +86,7 @@ def take_columns(m: int, words: int, columns: int) -> int:
 
 @compiled
 def take_values(m: int, slot: int, columns: int) -> None:
-    """Copy one publication's column values to S_VALUES."""
+    """Copy one publication's values for the R-tree's attributes to S_VALUES, where `blocks.py` reads them."""
     for column in range(columns):
         store_double(m + S_VALUES + 8 * column, load_double(load64(m + _ROWS + 8 * column) + 8 * slot))
 
@@ -98,7 +98,7 @@ def count_hits(m: int, slot: int, hits: int) -> None:
 
 @compiled
 def search(m: int, root: int, height: int, words: int, columns: int, slots: int, payload: int) -> None:
-    """Search a cluster for the publications in the mask `slots`. Call `take_columns` first."""
+    """Search an R-tree for the publications selected by the bitmask `slots`. Call `take_columns` first."""
     # Each stack entry has two words: `ref | height`, and `partly matching slots | fully matching slots << SLOTS`.
     stack = m + S_STACK
     store64(stack, root | height)
@@ -139,7 +139,7 @@ def search(m: int, root: int, height: int, words: int, columns: int, slots: int,
 
 @compiled
 def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole: int, payload: int) -> None:
-    """Record the hits in the leaf at address `leaf`. Slots in `whole` match every entry; `slots` are compared."""
+    """Record an R-tree leaf's matches. Publications in `whole` match every entry; those in `slots` are compared."""
     rest = slots | whole
     if rest & (rest - 1) == 0 or load32(leaf + B_CAPACITY) != FAN:
         while rest:
@@ -200,7 +200,7 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
 
 @compiled
 def _look_up(m: int) -> None:
-    """Read the prefetched positions of the previous leaf's matching entries, and prefetch their marks."""
+    """Find the subscriptions that matched in the previous R-tree leaf, and prefetch their words in O_MARKS."""
     count = load64(m + _FOUND_COUNT)
     for index in range(count):
         word = load64(m + _FOUND_ENTRIES + 8 * index)
@@ -213,7 +213,7 @@ def _look_up(m: int) -> None:
 
 @compiled
 def _mark_looked_up(m: int) -> None:
-    """Write the slot masks to O_MARKS for the positions that `_look_up` has read."""
+    """For each subscription that `_look_up` found, store the bitmask of the publications it matches in O_MARKS."""
     for index in range(load64(m + _POSITIONS_COUNT)):
         word = load64(m + _FOUND_POSITIONS + 8 * index)
         at = m + O_MARKS + 2 * (word >> SLOTS)
@@ -223,7 +223,7 @@ def _mark_looked_up(m: int) -> None:
 
 @compiled
 def _compare(m: int, leaf: int, columns: int, full: int, slots: int) -> None:
-    """Compare codes, and write each slot's candidate entries of a 64-entry leaf to _MASKS."""
+    """Compare an R-tree leaf's quantised bounds with each publication, and write the candidate entries to _MASKS."""
     ranges = tiles.codes_at(leaf)
     for column in range(columns):
         start = load_double(ranges + 16 * column)
@@ -235,7 +235,7 @@ def _compare(m: int, leaf: int, columns: int, full: int, slots: int) -> None:
 
 @compiled
 def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
-    """Resolve the candidates whose code equals a publication's code, and clear the non-matching ones in _MASKS.
+    """Recheck the candidate entries whose quantised bound ties with a publication's value, and drop non-matches.
 
     Fine codes are compared first. The remaining exact bounds are rarely cached, so they are prefetched in a separate
     pass.
@@ -283,7 +283,7 @@ def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
 
 @compiled
 def read_marks(m: int, size: int) -> None:
-    """Transpose O_MARKS into the per-slot hit bitmaps, and request a full bitmap scan for each slot with hits."""
+    """Convert the per-subscription match masks (O_MARKS) to per-publication bitmaps, flagged for a full scan."""
     if load64(m + _MARKED) == 0:
         return
     store64(m + _MARKED, 0)

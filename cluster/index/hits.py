@@ -25,7 +25,7 @@ class Hits:
 
     subscription: npt.NDArray[np.uint64]
     runs: npt.NDArray[np.int64]
-    """One row (publication, client, index of the first hit) per run."""
+    """One row for each publication and client with matches: (publication, client, index of the first match)."""
     count: int
     run_count: int
 
@@ -41,7 +41,7 @@ class Hits:
         client: npt.NDArray[np.int64],
         subscription: npt.NDArray[np.uint64],
     ) -> Hits:
-        """Build hits from sorted columns."""
+        """Build the result from sorted arrays of publications, clients and subscription ids, one element per match."""
         new = np.ones(len(publication), np.bool_)
         new[1:] = (publication[1:] != publication[:-1]) | (client[1:] != client[:-1])
         first = np.flatnonzero(new)
@@ -59,7 +59,7 @@ class Hits:
         return np.repeat(self.runs[:, 1], np.diff(self.groups()))
 
     def owned(self, owners: bytes, slot: int) -> Hits:
-        """Return only the hits whose key group `slot` owns, invalidating this object.
+        """Return only the matches of subscriptions that the matcher `slot` owns. This object becomes invalid.
 
         `owners` holds the owning slot of each key group as uint16.
         """
@@ -69,7 +69,7 @@ class Hits:
         return Hits(self.subscription[:count], self.runs[:run_count])
 
     def groups(self) -> npt.NDArray[np.int64]:
-        """Return the start index of each run, followed by the number of hits. Each run becomes one notification."""
+        """Return the index at which each notification's matches start, followed by the total number of matches."""
         return np.append(self.runs[:, 2], self.count)
 
     def ids(self) -> npt.NDArray[np.uint64] | memoryview:
@@ -77,8 +77,8 @@ class Hits:
         return self.subscription
 
     def head(self) -> int | bytes:
-        """Return the result header in the format of `search.match`, or its address. Valid while this object is
-        alive.
+        """Return the header (counts and array addresses) that compiled code reads these matches by, or its address. It
+        is valid while this object is alive.
         """
         return struct.pack("<4q", self.count, self.run_count, address(self.subscription), address(self.runs))
 
@@ -88,13 +88,13 @@ class Hits:
 
 
 class Found(Hits):
-    """Hits in the memory that the compiled code wrote, converted to arrays only on demand.
+    """A batch's matches, left in the memory that the compiled code wrote and converted to arrays only on demand.
 
     `stopped` holds the index of the first unprocessed publication and an upper bound on its hits.
     """
 
     def __init__(self, memory: Memory, capacity: int) -> None:
-        """Wrap the output of `search.match`: a header, `capacity` words for subscription ids, and the runs."""
+        """Wrap the output of `search.match`: a header, `capacity` words for subscription ids, then client rows."""
         self._memory = memory
         self._capacity = capacity
         self.count, self.run_count, _, _, *self.stopped = memory.words[:HEAD].tolist()

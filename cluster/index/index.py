@@ -118,7 +118,7 @@ class Index:
         return hits
 
     def fold(self, units: int = _FOLD_UNITS) -> bool:
-        """Do optional maintenance in idle time: refile conjunctions and shrink tables. Return whether more remains.
+        """Do optional idle-time maintenance: re-index filters and shrink tables. Return whether more remains.
 
         `units` is the number of conjunctions to examine; 512 take less than 2 ms.
         """
@@ -147,7 +147,7 @@ class Index:
         check(self)
 
     def _regions(self) -> list[tuple[int, int]]:
-        """Return (start, bytes in use) of the regions that grow with the index."""
+        """Return (start, bytes in use) of each memory region that grows with the index."""
         conjunctions = self._get(layout.H_CONJUNCTIONS) + 1
         leaves = self._get(layout.H_LEAVES)
         predicates = self._get(layout.H_PREDICATES) + 1

@@ -1,4 +1,4 @@
-"""Opcodes and flags of the packed filter that `packing.py` passes to `records.py`, which documents the format."""
+"""Opcodes and flags of the intermediate filter format that `packing.py` writes and `records.py` reads and documents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Loads the compiled entry points from the LLVM bitcode in `kernels.bc`, on first use or in `index.warm`.
+"""Loads the index's compiled functions from the LLVM bitcode in `kernels.bc`, on first use or in `index.warm`.
 
 Translating the bitcode for this processor takes one to two seconds, so the object file is cached beside the sources or
 in the user's cache folder. The cache is keyed by bitcode, LLVM version and processor, and a corrupt file is
@@ -29,7 +29,7 @@ _ARGUMENTS = {
     "answer": 6,
     "owned": 3,
 }
-"""The argument count of each entry point.
+"""The number of arguments of each compiled function that Python calls.
 
 An argument is an integer, or a `bytes` object that is passed by address and only read during the call.
 """

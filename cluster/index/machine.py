@@ -266,7 +266,7 @@ def numbers_16(typingctx: Any, address: Any) -> Any:
 
 @intrinsic
 def codes_16(typingctx: Any, address: Any, start: Any, scale: Any, target: Any) -> Any:
-    """Quantise 16 doubles like `tiles.fine_code_of`, mapping NaN to 0.
+    """Quantise 16 doubles to two bytes each, as `tiles.fine_code_of` does for one. NaN becomes 0.
 
     Writes the 16 high bytes and then the 16 low bytes to `target`, each repeated four times.
     """
@@ -298,14 +298,14 @@ def _words(value: int) -> Any:
 
 
 _TOGETHER = 2
-"""Number of slots that `compare_16` processes per pass, so that its state fits in 16 AVX2 registers."""
+"""Number of publications that `compare_16` compares per pass, so that its state fits in 16 AVX2 registers."""
 
 
 @intrinsic
 def compare_16(
     typingctx: Any, codes: Any, own: Any, step: Any, sides: Any, columns: Any, full: Any, slots: Any, masks: Any
 ) -> Any:
-    """Compare the codes of 64 entries with those of 16 publication slots, in all columns.
+    """Compare the quantised bounds (codes) of 64 R-tree entries with the quantised values of 16 publications.
 
     Args:
         codes: The entries' codes, 64 bytes per column.
@@ -368,7 +368,7 @@ def compare_16(
 
 @intrinsic
 def below_16(typingctx: Any, bounds: Any, step: Any, rows: Any, sides: Any, columns: Any) -> Any:
-    """Compare one child node's bounds with the values of 16 publication slots, in all columns. NaN never matches.
+    """Compare the bounds of one R-tree child with the values of 16 publications, in all columns. NaN never matches.
 
     In the result, bit j means that some entry may match slot j, and bit 16 + j that all entries do.
 

@@ -1,4 +1,4 @@
-"""Allocates stable ids for predicates, attributes and clusters, which have too many references to be renumbered.
+"""Allocates ids for the index's predicates, attributes and R-trees, which have too many references to be renumbered.
 
 Freed ids go on a doubly linked free list and are reused first. Free ids at the top of the range are dropped
 incrementally, so that the tables shrink.

@@ -1,4 +1,4 @@
-"""Keeps all subscriptions sorted by (client, id), so that hits never need sorting.
+"""Keeps all subscriptions sorted by (client, id), so that a publication's matches never need sorting.
 
 Each subscription has a position in a sorted leaf of up to 256, and each leaf has a rank. A match sets the position's
 bit, which also deduplicates a filter's conjunctions. Scanning the touched leaves by rank yields sorted hits at about 1
@@ -40,7 +40,7 @@ def _precedes(m: int, position: int, client: int, subscription: int) -> bool:
 
 @compiled
 def _move(m: int, source: int, target: int) -> None:
-    """Move a subscription to the position `target`, overwriting it, and update its conjunctions."""
+    """Move a subscription to position `target` of the sorted list, and point its conjunctions at the new position."""
     store64(m + O_SUBSCRIPTION + 8 * target, load64(m + O_SUBSCRIPTION + 8 * source))
     store64(m + O_CLIENT + 8 * target, load64(m + O_CLIENT + 8 * source))
     conjunction = load32(m + O_FIRST + 4 * source)
@@ -67,7 +67,7 @@ def _insert_leaf(m: int, rank: int) -> int:
 
 @compiled
 def _remove_leaf(m: int, leaf: int) -> None:
-    """Remove an empty leaf, moving the last leaf into its id."""
+    """Remove an empty section (leaf) of the sorted subscription list. The leaf with the highest id takes its id."""
     last = load64(m + H_LEAVES) - 1
     store64(m + H_LEAVES, last)
     rank = load32(m + O_RANK + 4 * leaf)
@@ -89,7 +89,7 @@ def _remove_leaf(m: int, leaf: int) -> None:
 
 @compiled
 def insert(m: int, client: int, subscription: int, conjunction: int) -> int:
-    """Insert a subscription with its chain of conjunctions, and return its position."""
+    """Insert a subscription and its linked conjunctions into the sorted list, and return its position."""
     leaves = load64(m + H_LEAVES)
     if leaves == 0:
         _insert_leaf(m, 0)

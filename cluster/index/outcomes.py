@@ -1,4 +1,4 @@
-"""Result codes of parsing an encoded normal form (`packing.pack`)."""
+"""Result codes of `packing.pack`, which parses a filter's encoded normal form."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Drops the hits of subscriptions that another matcher owns. While key groups move, both matchers hold them."""
+"""Drops the matches of subscriptions that another matcher owns. During rebalancing, both matchers index them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SECOND = 0x94D049BB133111EB - (1 << 64)
 
 @compiled
 def key_group(subscription: int) -> int:
-    """Return a subscription's key group. Must agree with `cluster.view.key_group`."""
+    """Return the hash partition (key group) of a subscription id. Must agree with `cluster.view.key_group`."""
     z = subscription + _STEP
     z = (z ^ shift_right(z, 30)) * _FIRST
     z = (z ^ shift_right(z, 27)) * _SECOND
@@ -23,7 +23,7 @@ def key_group(subscription: int) -> int:
 
 @compiled
 def owned(found: int, owners: int, slot: int) -> int:
-    """Filter hits in place to those whose key group `slot` owns, and return their number.
+    """Keep only the matches of subscriptions that the matcher `slot` owns, in place, and return their number.
 
     `found` is the result header from `search.match`, and `owners` has each key group's slot as uint16.
     """

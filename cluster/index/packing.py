@@ -1,4 +1,4 @@
-"""Parses an encoded normal form (`language/encoding.py`) into the packed input of `records.build`.
+"""Parses a filter's msgpack-encoded normal form into the operations from which `records.build` stores it.
 
 The parser is safe on arbitrary bytes. It accepts what `encode_normal` writes, and nothing that `decode_normal` rejects.
 It changes the index only by interning attribute names, which `predicates.settle` frees again if they stay unused.
@@ -145,7 +145,7 @@ def _bool(at: int, end: int) -> tuple[int, int]:
 
 @compiled
 def _attribute(m: int, at: int, end: int) -> tuple[int, int]:
-    """Read and intern an attribute name. Return (next address, attribute id), or (0, -outcome) on an error."""
+    """Read and intern an attribute name. Return (next address, attribute id), or (0, negated error code)."""
     name, length = _text(at, end)
     if name == 0:
         return 0, -NOT_UNDERSTOOD
@@ -212,7 +212,7 @@ def _end_condition(out: int, size: int) -> int:
 
 @compiled
 def _end_piece(piece: int, elements: int, wild: int) -> int:
-    """Write the header and KMP failure table of a pattern piece, and return the next output address."""
+    """Finish a LIKE pattern's segment with its header and Knuth-Morris-Pratt table. Return the next output address."""
     store64(piece, elements | wild << 31)
     at = piece + 8
     table = at + 2 * elements
@@ -232,7 +232,7 @@ def _end_piece(piece: int, elements: int, wild: int) -> int:
 
 @compiled
 def _put_pattern(out: int, operator: int, text: int, length: int) -> int:
-    """Encode a pattern as described in `conditions.py`. Return its size in bytes, or -outcome on an error."""
+    """Encode a string pattern as `conditions.py` describes. Return its size in bytes, or a negated error code."""
     if 4 * length > BODY_BYTES_MAX:
         return -TOO_LARGE
     pieces = 1
@@ -456,7 +456,7 @@ def _near(m: int, latitude: int, at: int, end: int, out: int) -> tuple[int, int,
 
 @compiled
 def _atom(m: int, at: int, end: int, out: int) -> tuple[int, int, int]:
-    """Parse one tagged atom. Return (next input address, next output address, outcome)."""
+    """Parse one attribute test (atom) of a filter. Return (next input address, next output address, result code)."""
     at, fields = _array(at, end)
     if at == 0 or at + 2 > end:
         return 0, 0, NOT_UNDERSTOOD
@@ -481,7 +481,7 @@ def _atom(m: int, at: int, end: int, out: int) -> tuple[int, int, int]:
 
 @compiled
 def pack(m: int, encoded: int, size: int) -> int:
-    """Parse an encoded normal form into S_INPUT, and return a result code from `outcomes.py`."""
+    """Parse a filter's encoded normal form into the buffer S_INPUT, and return a result code from `outcomes.py`."""
     end = encoded + size
     out = m + S_INPUT
     at, conjunctions = _array(encoded, end)

@@ -43,7 +43,7 @@ def size_class(m: int, size: int) -> int:
 
 @compiled
 def acquire(m: int, size: int, cell: int, kind: int) -> int:
-    """Allocate an uninitialised block of at least `size` bytes. Store its ref in `cell`, and return it."""
+    """Allocate an uninitialised block of at least `size` bytes. Store its offset in the word `cell`, and return it."""
     index = size_class(m, size)
     used = load64(m + H_POOL_USED + 8 * index)
     width = load64(m + H_POOL_BYTES + 8 * index)
@@ -64,7 +64,7 @@ def own(m: int, ref: int, cell: int) -> None:
 
 @compiled
 def release(m: int, ref: int) -> int:
-    """Free a block, without clearing its owner cell.
+    """Free a memory block, without clearing the word that points to it.
 
     Returns the previous ref of the block that was moved into its place, or 0. Callers must update their copies of that
     ref.

@@ -1,4 +1,4 @@
-"""Interned, reference-counted attributes and predicates.
+"""Stores each distinct attribute name and predicate of the indexed filters once, with a reference count.
 
     EQUAL   attribute == value, found by a hash lookup. At most one per attribute is true, called its token
     PREFIX, SUFFIX
@@ -94,7 +94,7 @@ def canonical(kind: int, bits: int) -> tuple[int, int]:
 
 @compiled
 def same_bytes(m: int, ref: int, address: int, length: int) -> bool:
-    """Return whether the length-prefixed block `ref` equals the bytes at an address."""
+    """Return whether the length-prefixed bytes stored at offset `ref` equal the bytes at an address."""
     if load64(m + ref + 8) != length:
         return False
     return strings.equal(m + ref + 16, address, length)
@@ -102,7 +102,7 @@ def same_bytes(m: int, ref: int, address: int, length: int) -> bool:
 
 @compiled
 def store_bytes(m: int, address: int, length: int, cell: int) -> None:
-    """Copy bytes into a new length-prefixed block that `cell` owns."""
+    """Copy bytes into a new length-prefixed memory block, and store the block's offset in the word `cell`."""
     ref = acquire(m, 16 + (length + 7) // 8 * 8, cell, PLAIN)
     store64(m + ref + 8, length)
     strings.copy(address, m + ref + 16, length)
@@ -217,7 +217,7 @@ def find_predicate(m: int, meta: int, key: int, hash32: int, address: int, lengt
 
 @compiled
 def find_equal(m: int, attribute: int, kind: int, bits: int, text_hash: int, address: int) -> int:
-    """Return the EQUAL predicate that a value makes true, or 0. A string's `bits` are `offset | length << 32`."""
+    """Return the id of the predicate `attribute == value`, or 0. A string's `bits` are `offset | length << 32`."""
     if kind == TEXT:
         meta = EQUAL | TEXT << 8 | attribute << 16
         hash32 = predicate_key(attribute, TEXT, text_hash) & _LOW_32
@@ -231,7 +231,7 @@ def find_equal(m: int, attribute: int, kind: int, bits: int, text_hash: int, add
 def add_predicate(
     m: int, type_: int, kind: int, attribute: int, bits: int, address: int, length: int, has_body: bool
 ) -> int:
-    """Intern a predicate, increment its reference count, and return its id. `bits` is ignored if `has_body`."""
+    """Find or create a predicate, increment its reference count, and return its id. `has_body` overrides `bits`."""
     if has_body:
         bits = hash_bytes(address, length, address + length)
     meta = type_ | kind << 8 | attribute << 16
@@ -340,7 +340,7 @@ def drop_predicate(m: int, predicate: int) -> None:
 
 @compiled
 def begin_filing(m: int, predicate: int) -> None:
-    """Start evaluating a predicate eagerly for every publication, because a cluster is now filed under it."""
+    """Start evaluating a predicate for every publication, because conjunctions are now indexed under it."""
     meta = load64(m + P_META + 8 * predicate)
     attribute = meta >> 16
     if meta & 0xFF == SET:
@@ -364,7 +364,7 @@ def begin_filing(m: int, predicate: int) -> None:
 
 @compiled
 def end_filing(m: int, predicate: int) -> None:
-    """Stop evaluating a predicate eagerly, because its last cluster was removed."""
+    """Stop evaluating a predicate for every publication, because no conjunction is indexed under it any more."""
     meta = load64(m + P_META + 8 * predicate)
     attribute = meta >> 16
     if meta & 0xFF == SET:
@@ -387,7 +387,7 @@ def end_filing(m: int, predicate: int) -> None:
 
 @compiled
 def is_true(m: int, predicate: int, payload: int) -> bool:
-    """Return whether the current publication makes a predicate true, caching the result in LIVE."""
+    """Return whether the publication being matched makes a predicate true. The result is cached."""
     stamp = load64(m + H_STAMP)
     live = load64(m + LIVE + 16 * predicate + 8)
     if live == stamp:

@@ -1,4 +1,4 @@
-"""Builds, evaluates and frees records, the stored form of conjunctions.
+"""Builds, evaluates and frees records. A record is the stored form of one conjunction (AND clause) of a filter.
 
 The input and a record are both sequences of operations (type | attribute << 8 | extra << 32) and argument words:
 
@@ -81,7 +81,7 @@ def arguments_of(type_: int) -> int:
 
 @compiled
 def _add_equal(m: int, attribute: int, kind: int, at: int) -> tuple[int, int]:
-    """Intern the EQUAL predicate for the input value at `at`. Return its id and the next input address."""
+    """Intern an equality predicate for the filter value at address `at`. Return its id and the next input address."""
     if kind == TEXT:
         length = load64(at)
         predicate = predicates.add_predicate(m, EQUAL, TEXT, attribute, 0, at + 8, length, True)
@@ -92,7 +92,7 @@ def _add_equal(m: int, attribute: int, kind: int, at: int) -> tuple[int, int]:
 
 @compiled
 def _add_set(m: int, attribute: int, members: int, at: int) -> tuple[int, int]:
-    """Intern the SET predicate for the input members at `at`. Return its id and the next input address."""
+    """Intern an `in` predicate for the list of values at address `at`. Return its id and the next input address."""
     start = m + S_SET
     for index in range(members):
         member, at = _add_equal(m, attribute, load64(at), at + 8)
@@ -109,7 +109,7 @@ def _add_set(m: int, attribute: int, members: int, at: int) -> tuple[int, int]:
 
 @compiled
 def build(m: int, at: int, conjunction: int) -> int:
-    """Build a conjunction's record from the packed input at `at`, and return the next input address."""
+    """Store a conjunction from the parsed filter at address `at`, and return the next input address."""
     atoms = load64(at)
     at += 8
     start = m + S_RECORD
@@ -172,7 +172,7 @@ def build(m: int, at: int, conjunction: int) -> int:
 
 @compiled
 def destroy(m: int, conjunction: int) -> None:
-    """Free a conjunction's record, and release its predicates and attributes. Remove it from its cluster first."""
+    """Free a stored conjunction, and release its predicates and attributes. Remove it from its R-tree first."""
     record = load64(m + C_RECORD + 8 * conjunction)
     atoms = load64(m + record + RECORD_COUNT)
     start = m + S_RECORD
@@ -275,7 +275,7 @@ def is_near(latitude: float, longitude: float, centre_latitude: float, centre_lo
 
 @compiled
 def holds(m: int, record: int, payload: int) -> bool:
-    """Return whether the current publication satisfies all constraints of a record."""
+    """Return whether the publication being matched satisfies all constraints of a stored conjunction."""
     stamp = load64(m + H_STAMP)
     at = m + record + RECORD_WORDS
     for _ in range(load64(m + record + RECORD_COUNT)):

@@ -55,7 +55,7 @@ class Scan:
         return False
 
     def check(self) -> None:
-        """Do nothing: there is no index to check."""
+        """Do nothing, because a brute-force matcher has no invariants to verify."""
 
     def memory_bytes(self) -> int:
         """Return a rough estimate of 100 bytes per subscription, excluding its normal form."""

@@ -1,4 +1,4 @@
-"""The main matching loop, in three phases per publication:
+"""The main matching loop, which finds each publication's matching subscriptions in three phases:
 
     set     look up the attributes, and mark the true predicates (`setting.py`)
     search  search the clusters filed under those predicates and attributes, and the unkeyed clusters (`blocks.py`)
@@ -77,13 +77,13 @@ _ALL_TOUCHED = 0x0101010101010101
 
 @compiled
 def _is_for_groups(key: int) -> bool:
-    """Return whether a cluster has only numeric ranges, so that it is searched per publication group."""
+    """Return whether an R-tree's entries have only numeric ranges, so it is searched for 16 publications at once."""
     return load64(key + KEY_ACCESS) & 0xFF == BY_ATTRIBUTE and load32(key + KEY_COUNTS) > 0
 
 
 @compiled
 def _visit(m: int, slot: int, first: int, payload: int) -> int:
-    """Search a list of clusters for the current publication, skipping those that are searched per group.
+    """Search a list of R-trees for one publication, skipping those that are searched for 16 publications at once.
 
     Returns the number of hits, including duplicates.
     """
@@ -126,7 +126,7 @@ def _visit(m: int, slot: int, first: int, payload: int) -> int:
 
 @compiled
 def _search_group(m: int, payload: int) -> int:
-    """Search the clusters with only numeric ranges for all publications of the current group.
+    """Search the R-trees that hold only numeric ranges, for up to 16 publications at once.
 
     Adds the hit counts to S_HITS, and returns the number of leaves searched, summed over the publications.
     """
@@ -177,7 +177,7 @@ def _clear(m: int, slot: int) -> None:
 
 @compiled
 def _read_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> int:
-    """Write an order leaf's hits to the output from `row` on, clear its bits, and return the next row.
+    """Output the subscription ids marked in one section of the match bitmap, clear it, and return the next row.
 
     Writes eight ids at a time to avoid branch mispredictions, so it may write past the last hit.
     """
@@ -208,7 +208,7 @@ def _count_leaf(m: int, slot: int, leaf: int) -> int:
 
 @compiled
 def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> int:
-    """Like `_read_leaf`, but write one id at a time and never past the last hit."""
+    """Output the ids marked in one match bitmap section. Unlike `_read_leaf`, never write past the last one."""
     base = m + O_SUBSCRIPTION + 8 * _LEAF * leaf
     for index in range(_LEAF // 64):
         word = m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index)
@@ -223,7 +223,7 @@ def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> in
 
 @compiled
 def _read_together(m: int, slots: int, subscriptions: int) -> None:
-    """Write the hits of several publication slots to their reserved output rows, and clear their bits.
+    """Write the matching subscription ids of several publications to their output rows, and clear their bitmaps.
 
     Proceeds leaf by leaf, so that each leaf's ids are loaded from memory only once.
     """
@@ -254,7 +254,7 @@ def _read_together(m: int, slots: int, subscriptions: int) -> None:
 
 @compiled
 def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> int:
-    """Append a run (publication, client, first row), and return the new number of runs."""
+    """Record the output row at which one client's matches for a publication start. Return the count of such records."""
     at = runs + RUN_BYTES * count
     store64(at, publication)
     store64(at + 8, client)
@@ -266,7 +266,7 @@ def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> 
 def _read_mixed(
     m: int, slot: int, leaf: int, publication: int, runs: int, count: int, client: int, row: int
 ) -> tuple[int, int]:
-    """Append the runs of an order leaf that has several clients, without clearing its hits.
+    """Record where each client's matches start, for a match bitmap section that spans several clients.
 
     `client` is the previous hit's client, or -1. Returns the new number of runs and the last hit's client.
     """
@@ -285,7 +285,7 @@ def _read_mixed(
 
 @compiled
 def _take_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int, later: bool, few: bool) -> int:
-    """Write an order leaf's hits, or only count them if `later`, and return the next row.
+    """Output the ids marked in one match bitmap section, or only count them if `later`. Return the next output row.
 
     `few` selects the one-by-one reader, which is faster for one or two hits.
     """
@@ -304,7 +304,7 @@ def _has_hits(m: int, slot: int, leaf: int) -> bool:
 
 @compiled
 def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
-    """Prefetch the subscription ids and the first and last clients of the touched order leaves."""
+    """Prefetch the subscription ids and the first and last client of each bitmap section that has matches."""
     touches = m + O_TOUCHED + TOUCHED_STEP * slot
     for group in range((leaves + 7) >> 3):
         touched = load64(touches + 8 * group)
@@ -324,7 +324,7 @@ def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
 def _read(
     m: int, slot: int, publication: int, hits: int, subscriptions: int, runs: int, row: int, count: int, later: bool
 ) -> tuple[int, int]:
-    """Write one publication's hits and runs from `row` on. Return the next row and the number of runs.
+    """Output one publication's matches, grouped by client, from `row` on. Return the next row and the group count.
 
     Args:
         hits: The number of hits, including duplicates.
@@ -367,7 +367,7 @@ def _read(
 
 @compiled
 def _search_one(m: int, slot: int, payload: int, entries: int, start: int) -> int:
-    """Load a publication's values and search the clusters that are not searched per group. Return the hit count."""
+    """Match one publication, except in the R-trees searched for 16 publications at once. Return the match count."""
     begin = load64(start)
     attributes = load64(start + 8) - begin
     present, active = setting.set_values(m, slot, payload, entries + ENTRY_BYTES * begin, attributes)

@@ -1,4 +1,4 @@
-"""Loads a publication's values into the index, and stamps its attributes and true predicates in LIVE.
+"""Prepares the index to match a publication: loads its values, and marks the predicates that they make true.
 
 This state is valid until the next publication is loaded. Only the numeric values in A_ROW last for the whole group of
 publications that is searched together.
@@ -72,7 +72,7 @@ _CACHED_TRUE_MAX = 4096
 
 @compiled
 def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, active: int) -> int:
-    """Mark the filed string conditions that a value satisfies, append them to S_ACTIVE, and return its new length.
+    """Mark the indexed string predicates that a value satisfies. Add them to the list S_ACTIVE; return its length.
 
     Results are cached per distinct value.
     """
@@ -126,7 +126,7 @@ def forget(m: int, slot: int) -> None:
 
 @compiled
 def _remember(m: int, slot: int, key: int, version: int, text: int, length: int, found: int) -> int:
-    """Cache the conditions in S_TRUE for a string value, evicting entries as needed. Return the block's ref."""
+    """Cache which string predicates a value satisfies, evicting entries as needed. Return the new entry's offset."""
     forget(m, slot)
     size = 16 + (length + 7) // 8 * 8 + 4 * found
     while load64(m + H_CACHE_BYTES) + size > _CACHE_BYTES_MAX:
@@ -148,7 +148,7 @@ def _remember(m: int, slot: int, key: int, version: int, text: int, length: int,
 
 @compiled
 def _mark_affixes(m: int, attribute: int, text: int, length: int, active: int) -> int:
-    """Mark the PREFIX and SUFFIX predicates that a string satisfies, and append the filed ones to S_ACTIVE."""
+    """Mark the prefix and suffix predicates that a string satisfies, and queue those with R-trees for searching."""
     stamp = load64(m + H_STAMP)
     weight = load_double(m + H_WEIGHT)
     ref = m + load64(m + A_AFFIXES + 8 * attribute)
@@ -173,7 +173,7 @@ def _mark_affixes(m: int, attribute: int, text: int, length: int, active: int) -
 
 @compiled
 def _put_in_row(m: int, attribute: int, slot: int, number: float) -> None:
-    """Store a publication's number in the attribute's row for the current group, resetting a stale row first."""
+    """Store one publication's value of a numeric attribute, for the search of 16 publications at once."""
     row = m + A_ROW + 8 * SLOTS * attribute
     group = load64(m + H_GROUP)
     if load64(m + A_GROUP + 8 * attribute) != group:
@@ -188,7 +188,7 @@ def _put_in_row(m: int, attribute: int, slot: int, number: float) -> None:
 
 @compiled
 def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> tuple[int, int]:
-    """Load the values of the publication in `slot`, and mark the predicates that it makes true.
+    """Load one publication's attribute values into the index, and mark the predicates that they make true.
 
     Returns the number of attributes in S_PRESENT and the number of predicates in S_ACTIVE.
     """
@@ -265,7 +265,7 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
 
 @compiled
 def fade(m: int) -> None:
-    """Rescale the decayed selectivity counts to prevent overflow. Needed once every few million publications."""
+    """Scale down the counters that estimate selectivity, to prevent overflow. Needed every few million publications."""
     scale = 1.0 / load_double(m + H_WEIGHT)
     store_double(m + H_WEIGHT, 1.0)
     store_double(m + H_TOTAL, load_double(m + H_TOTAL) * scale)

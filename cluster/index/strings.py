@@ -67,7 +67,7 @@ def _element(piece: int, index: int) -> int:
 
 @compiled
 def _at(piece: int, elements: int, text: int, start: int, end: int) -> int:
-    """Match a pattern piece at `start`, and return the end position, or -1 if it does not match."""
+    """Match one segment of a LIKE pattern at `start`, and return the end position, or -1 if it does not match."""
     place = start
     for index in range(elements):
         if place >= end:
@@ -89,7 +89,7 @@ def _at(piece: int, elements: int, text: int, start: int, end: int) -> int:
 
 @compiled
 def _find(piece: int, elements: int, wild: bool, text: int, start: int, end: int) -> int:
-    """Find the leftmost match of a pattern piece in text[start:end], and return its end position, or -1."""
+    """Find the leftmost match of a LIKE pattern's segment in text[start:end], and return its end position, or -1."""
     if wild:
         for place in range(start, end):
             found = _at(piece, elements, text, place, end)

@@ -28,4 +28,4 @@ BODY_BYTES_MAX = POOL_SIZES[-1] - 16
 OPERATIONS_MAX = BODY_BYTES_MAX // 32  # per conjunction; the largest operation, NEAR, takes 32 bytes
 
 CACHE_SLOTS = 4096
-"""Number of entries in the string value cache; see setting.py."""
+"""Number of entries in the cache of which string predicates a value satisfies; see setting.py."""

@@ -1,4 +1,4 @@
-"""Clusters: conjunctions with the same key, stored in an R-tree with a fan-out of 64.
+"""The index's R-trees, with a fan-out of 64. Each holds a *cluster*: the filter conjunctions indexed under one key.
 
 A cluster's key consists of:
 
@@ -100,7 +100,7 @@ def key_columns(m: int, key: int) -> int:
 
 @compiled
 def key_others(m: int, key: int) -> int:
-    """Return the number of predicates in a cluster key, excluding its access predicate."""
+    """Return the number of predicates in an R-tree's key, besides the one under which the tree is looked up."""
     return load32(m + key + KEY_COUNTS + 4)
 
 
@@ -111,7 +111,7 @@ def columns_at(m: int, key: int) -> int:
 
 @compiled
 def _list_head(m: int, access: int) -> int:
-    """Return the address of the head of the cluster list for an access predicate or attribute."""
+    """Return the address of the head of the list of R-trees that are indexed under a predicate or attribute."""
     type_ = access & 0xFF
     if type_ in (BY_ATTRIBUTE, BY_ATTRIBUTE_RESIDUE):
         return m + A_CLUSTERS + 4 * (access >> 8)
@@ -122,7 +122,7 @@ def _list_head(m: int, access: int) -> int:
 
 @compiled
 def find_cluster(m: int, make: bool) -> int:
-    """Return the cluster whose key is in S_KEY. If there is none, create it if `make`, or else return 0."""
+    """Return the id of the R-tree whose key is in the buffer S_KEY. If there is none, create it if `make`, else 0."""
     size = 16 + 8 * (key_columns(m, S_KEY) + key_others(m, S_KEY))
     start = m + S_KEY + KEY_COUNTS
     hash32 = hash_bytes(start, size, start + size) & 0xFFFFFFFF
@@ -186,20 +186,20 @@ def _free_cluster(m: int, cluster: int) -> None:
 
 @compiled
 def _column(leaf: int, capacity: int, columns: int, column: int) -> int:
-    """Return the offset of a column's bounds in a leaf."""
+    """Return the offset in an R-tree leaf of one column: the entries' lower or upper bounds for one attribute."""
     start = leaf + B_ITEMS + 8 * capacity + 8 * capacity * column
     return start + CODES_BYTES * columns if capacity == FAN else start
 
 
 @compiled
 def _bounds(node: int, capacity: int, column: int) -> int:
-    """Return the offset of a column's minimum bounds in a node. The maxima follow after 8 * capacity bytes."""
+    """Return the offset of one column's minimum bounds in an R-tree node. The maxima are 8 * capacity bytes later."""
     return node + B_ITEMS + 8 * capacity + 16 * capacity * column
 
 
 @compiled
 def codes_at(leaf: int) -> int:
-    """Return the offset of a 64-entry leaf's codes, which follow its entries for locality.
+    """Return the offset of the quantised bounds (codes) in a 64-entry R-tree leaf. They follow its entries.
 
     The layout is (start, scale) per column, then 64 code bytes per column, then 64 fine code bytes per column.
     """
@@ -208,13 +208,13 @@ def codes_at(leaf: int) -> int:
 
 @compiled
 def bounds_at(leaf: int, columns: int) -> int:
-    """Return the offset of a 64-entry leaf's exact bounds, 64 doubles per column."""
+    """Return the offset of the exact bounds in a 64-entry R-tree leaf, 64 doubles per column."""
     return leaf + B_ITEMS + 8 * FAN + CODES_BYTES * columns
 
 
 @compiled
 def fine_code_of(value: float, start: float, scale: float) -> int:
-    """Quantise a value monotonically to `code << 8 | fine code`.
+    """Quantise a number to two bytes, `coarse code << 8 | fine code`, preserving order.
 
     Apart from rounding, the code is 1 to 254 within the leaf's range, 0 below it and 255 above it.
     """
@@ -228,7 +228,7 @@ def code_of(value: float, start: float, scale: float) -> int:
 
 @compiled
 def _set_codes(m: int, leaf: int, columns: int, column: int) -> None:
-    """Requantise one column of a 64-entry leaf over the current range of its bounds."""
+    """Recompute the quantised bounds of one column of a 64-entry R-tree leaf, scaled to their current range."""
     count = load32(m + leaf + B_COUNT)
     at = m + _column(leaf, FAN, columns, column)
     least = _GREATEST
@@ -295,7 +295,7 @@ def _place_in_parent(m: int, block: int) -> int:
 
 @compiled
 def _copy_entry(m: int, source: int, place: int, target: int, new: int, columns: int) -> None:
-    """Copy an entry to index `new` of the leaf `target`, and update C_LEAF. Codes are copied only within a leaf."""
+    """Copy an R-tree entry to index `new` of leaf `target`. Its quantised bounds are copied only within one leaf."""
     conjunction = load32(m + source + B_ITEMS + 4 * place)
     from_capacity = load32(m + source + B_CAPACITY)
     capacity = load32(m + target + B_CAPACITY)
@@ -317,7 +317,7 @@ def _copy_entry(m: int, source: int, place: int, target: int, new: int, columns:
 
 @compiled
 def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
-    """Reallocate a leaf with another capacity, and return its new ref."""
+    """Reallocate an R-tree leaf with another capacity, and return its new offset."""
     cell = load64(m + leaf) & ~7
     cluster = load64(m + leaf + B_CLUSTER)
     new = _make_leaf(m, cluster, columns, capacity, cell, load64(m + leaf + B_PARENT))
@@ -336,7 +336,7 @@ def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
 
 @compiled
 def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
-    """Reallocate a node with another capacity. Return the old ref of the block moved into its place, or 0."""
+    """Reallocate an R-tree node with another capacity. Return the old offset of the block that fills the gap, or 0."""
     cell = load64(m + node) & ~7
     cluster = load64(m + node + B_CLUSTER)
     new = _make_node(m, cluster, columns, capacity, cell, load64(m + node + B_PARENT))
@@ -420,7 +420,7 @@ def _sort(m: int, count: int) -> None:
 
 @compiled
 def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
-    """Return the column with the largest spread of bounds relative to the width of its attribute's intervals."""
+    """Choose the column on which to split an R-tree node: the one whose bounds vary most, relative to range widths."""
     count = load32(m + block + B_COUNT)
     is_leaf = load64(m + block) & 7 == LEAF
     capacity = load32(m + block + B_CAPACITY)
@@ -468,7 +468,7 @@ def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
 
 @compiled
 def _upper_half(m: int, block: int, key: int, columns: int) -> int:
-    """Return a bitmask of the 32 items that move to a new block when a full block is split."""
+    """Return a bitmask of the 32 items that move to the new node when a full R-tree node or leaf is split."""
     column = _column_to_split(m, block, key, columns)
     is_leaf = load64(m + block) & 7 == LEAF
     low = m + (_column(block, FAN, columns, column) if is_leaf else _bounds(block, FAN, column))
@@ -513,7 +513,7 @@ def _split_node(m: int, node: int, key: int, columns: int) -> None:
 
 @compiled
 def _make_room(m: int, block: int, key: int, columns: int) -> int:
-    """Ensure that a block has a parent with a free child slot, splitting ancestors as needed.
+    """Ensure that an R-tree node or leaf has a parent with space for another child, splitting ancestors as needed.
 
     Returns the block's ref, which may have changed.
     """
@@ -545,7 +545,7 @@ def _make_room(m: int, block: int, key: int, columns: int) -> int:
 
 @compiled
 def _split_leaf(m: int, leaf: int, key: int, columns: int) -> int:
-    """Split a full leaf, and return the half that best fits the new entry in S_VALUES."""
+    """Split a full R-tree leaf, and return the half that best fits the entry being inserted."""
     leaf = _make_room(m, leaf, key, columns)
     parent = load64(m + leaf + B_PARENT)
     place = load32(m + parent + B_COUNT)
@@ -604,7 +604,7 @@ def _extent(m: int, node: int, column: int) -> float:
 
 @compiled
 def _prefers(m: int, node: int, place: int, other: int, columns: int) -> bool:
-    """Return whether the entry in S_VALUES widens child `place` less than child `other`."""
+    """Return whether the entry being inserted widens the bounds of R-tree child `place` less than those of `other`."""
     cost = 0.0
     other_cost = 0.0
     for column in range(columns):
@@ -617,7 +617,7 @@ def _prefers(m: int, node: int, place: int, other: int, columns: int) -> bool:
 
 @compiled
 def _child_for(m: int, node: int, columns: int) -> int:
-    """Return the index of the child whose bounds widen least for the entry in S_VALUES."""
+    """Return the index of the R-tree child whose bounds must widen least to hold the entry being inserted."""
     count = load32(m + node + B_COUNT)
     if columns == 0:
         return count - 1
@@ -643,7 +643,7 @@ def _child_for(m: int, node: int, columns: int) -> int:
 
 @compiled
 def _widen(m: int, node: int, place: int, columns: int) -> None:
-    """Widen a child's bounds in its node to hold the entry in S_VALUES."""
+    """Widen an R-tree child's bounds, which its parent stores, to hold the entry being inserted."""
     capacity = load32(m + node + B_CAPACITY)
     for column in range(columns):
         value = load_double(m + S_VALUES + 8 * column)
@@ -654,7 +654,7 @@ def _widen(m: int, node: int, place: int, columns: int) -> None:
 
 @compiled
 def _insert(m: int, cluster: int, conjunction: int, guard: int, residue: bool) -> None:
-    """Insert an entry with the bounds in S_VALUES, without updating the cluster's entry count."""
+    """Insert an entry, whose bounds are in the buffer S_VALUES, into an R-tree without updating its entry count."""
     key = load64(m + K_KEY + 8 * cluster)
     columns = key_columns(m, key)
     block = load64(m + K_ROOT + 8 * cluster)
@@ -692,14 +692,14 @@ def _insert(m: int, cluster: int, conjunction: int, guard: int, residue: bool) -
 
 @compiled
 def insert(m: int, cluster: int, conjunction: int, guard: int, residue: bool) -> None:
-    """Insert an entry whose bounds are in S_VALUES into a cluster."""
+    """Insert a conjunction, whose bounds are in the buffer S_VALUES, into an R-tree."""
     store32(m + K_COUNT + 4 * cluster, load32(m + K_COUNT + 4 * cluster) + 1)
     _insert(m, cluster, conjunction, guard, residue)
 
 
 @compiled
 def _remove_block(m: int, cluster: int, block: int, columns: int) -> None:
-    """Remove an empty block and any ancestors that become empty, and collapse a root with a single child."""
+    """Remove an empty R-tree node or leaf and any ancestors that become empty, and collapse a root with one child."""
     while True:
         parent = load64(m + block + B_PARENT)
         if parent == 0:
@@ -743,7 +743,7 @@ def _remove_block(m: int, cluster: int, block: int, columns: int) -> None:
 
 @compiled
 def remove(m: int, conjunction: int) -> None:
-    """Remove a conjunction from its cluster, and free the cluster if it becomes empty."""
+    """Remove a conjunction from its R-tree, and free the tree if it becomes empty."""
     word = load64(m + C_LEAF + 8 * conjunction)
     leaf = word >> 6
     place = word & 63
@@ -773,7 +773,7 @@ def remove(m: int, conjunction: int) -> None:
 
 @compiled
 def _dissolve(m: int, cluster: int, leaf: int, count: int, columns: int) -> None:
-    """Remove an underfull leaf, and reinsert its entries into the cluster."""
+    """Remove an underfull R-tree leaf, and reinsert its entries into the tree."""
     width = 24 + 8 * columns
     capacity = load32(m + leaf + B_CAPACITY)
     residues = load64(m + leaf + B_RESIDUE)

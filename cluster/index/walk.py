@@ -298,7 +298,7 @@ def count_attributes(payload: int, size: int, lengths: int, count: int, names_ma
 
 @compiled
 def places_in(words: int) -> tuple[int, int, int]:
-    """Return the addresses of the starts, reasons and entries arrays in the output of `walk`."""
+    """Return the addresses of the three arrays that `walk` outputs: start indexes, rejection codes and attributes."""
     count = load64(words + W_COUNT)
     starts = words + WALK_BYTES
     return starts, starts + 8 * (count + 1), starts + 8 * (3 * count + 1)

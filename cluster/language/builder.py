@@ -39,7 +39,7 @@ class Expression:
         return Expression(tree.Not(self.tree))
 
     def is_not_true(self) -> Expression:
-        """Match when this expression is false or unknown."""
+        """Match when this expression is false, or unknown because an attribute is absent, null or of another type."""
         return Expression(tree.IsNotTrue(self.tree))
 
     def __bool__(self) -> NoReturn:

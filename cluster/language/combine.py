@@ -1,4 +1,4 @@
-"""Simplifies a conjunction of atoms on one attribute, and detects contradictions.
+"""Simplifies the ANDed tests (atoms) that a filter makes on one attribute, and detects contradictions.
 
 The atoms are reduced to a mask of possible types, one numeric interval, one string interval, a set of excluded values
 and a set of allowed values. If there are allowed values, each is tested against the other constraints, which are then
@@ -32,7 +32,7 @@ _RANK = {bool: 0, int: 1, float: 1, str: 2}
 
 
 def combine(attribute: str, atoms: Atoms) -> Atoms | None:
-    """Return a minimal equivalent of a conjunction of atoms on one attribute, or None if it is unsatisfiable.
+    """Simplify ANDed tests (atoms) on one attribute to a minimal equivalent. Return None if they contradict.
 
     The result has at most one Kinds, Interval, StringInterval, OneOf and negated OneOf, in that order. Patterns follow,
     and then the Near atoms that use this attribute as their latitude.
@@ -123,7 +123,7 @@ def _written(
     patterns: tuple[Pattern, ...],
     nears: tuple[Near, ...],
 ) -> Atoms:
-    """Convert the merged constraints to atoms. A Kinds atom is added only if no other atom implies the type."""
+    """Convert an attribute's merged constraints back to tests (atoms), adding a type test only if none implies it."""
     atoms: list[AnyAtom] = []
     if interval is not None:
         atoms.append(interval)

@@ -40,8 +40,8 @@ NEVER_TRUE = Not(EVERYTHING)
 
 CONTEXT_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 CONTEXT_BYTES = 2048
-"""Maximum size of a client's context, encoded as msgpack. It is sent with every login and stored with a durable
-session.
+"""Maximum msgpack size of all a client's `$name` variables (its context). They are sent with every login and stored
+with a durable session.
 """
 
 _QUOTED_OR_NAME = re.compile(rf""""(?:[^"\\]++|\\.)*+"?|'[^']*+'?|`[^`]*+`?|\$({CONTEXT_NAME.pattern})""", re.DOTALL)
@@ -70,7 +70,7 @@ def names_in(text: str) -> list[str]:
 
 
 def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str, Scalar]:
-    """Return a copy of the context with `changes` applied. A value of None removes the variable.
+    """Return a copy of a client's `$name` variables with `changes` applied. A value of None removes the variable.
 
     Raises:
         FilterError: A name or value is invalid, or the context exceeds CONTEXT_BYTES.
@@ -118,7 +118,7 @@ def names_of(predicate: Predicate) -> tuple[str, ...]:
 
 
 def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
-    """Substitute context values into a predicate. Return None if a variable is unset; an `in` list skips unset ones.
+    """Substitute a client's variables into a predicate. Return None if one is unset; an `in` list skips unset ones.
 
     Raises:
         FilterError: A value is invalid in its position, such as a string for a latitude.
@@ -139,17 +139,17 @@ def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
 
 
 class OpenPredicate(msgspec.Struct, frozen=True):
-    """A predicate that uses context variables, with its effect on the enclosing template."""
+    """A predicate that uses a client's `$name` variables, and how it affects the filter that contains it."""
 
     predicate: Predicate
     widens: bool
     """True if loosening the predicate makes the filter match more; False if it makes it match less (under `not`)."""
     unknown: Tree
-    """The constant tree to substitute when a variable is unset. It affects matching in the same way as unknown."""
+    """The constant, true or false, that replaces the predicate while a variable is unset. It acts like unknown."""
 
     def bound(self, context: Context) -> Tree:
-        """Return the tree that replaces this predicate in the given context. Raises FilterError for an invalid
-        value.
+        """Return this predicate with the client's variables substituted. Raises FilterError if a value is invalid for
+        its position.
         """
         return bound_predicate(self.predicate, context) or self.unknown
 
@@ -169,7 +169,7 @@ def open_predicates(template: Tree, *, widens: bool = True, negated: bool = Fals
 
 
 def filled(template: Tree, parts: Iterator[Tree]) -> Tree:
-    """Replace the template's predicates that use context variables with `parts`, left to right."""
+    """Return the filter tree with each predicate that uses `$name` variables replaced by the next of `parts`."""
     if isinstance(template, And | Or):
         return type(template)(tuple([filled(operand, parts) for operand in template.operands]))
     if isinstance(template, Not | IsNotTrue):
@@ -178,10 +178,10 @@ def filled(template: Tree, parts: Iterator[Tree]) -> Tree:
 
 
 def bound(template: Tree, context: Context) -> Tree:
-    """Substitute the context's values into a template, giving a plain filter tree. Raises FilterError."""
+    """Substitute a client's values for the `$name` variables in a filter tree. Raises FilterError."""
     return filled(template, (one.bound(context) for one in open_predicates(template)))
 
 
 def widest(template: Tree) -> Tree:
-    """Return a tree that matches every publication that the template could match in any context."""
+    """Return a filter tree that matches everything that this one could match for any values of its `$names`."""
     return filled(template, (EVERYTHING if one.widens else NEVER_TRUE for one in open_predicates(template)))

@@ -46,7 +46,7 @@ _OUTCOMES = {"starts_with": "starts with", "ends_with": "ends with", "contains":
 
 
 class Finding(NamedTuple):
-    """Why a predicate had its result. The fields become `reason`, `detail` and `off_by` of an Explanation."""
+    """Why a predicate was true, false or unknown for a publication. The fields are copied into an Explanation."""
 
     code: str
     detail: str
@@ -65,7 +65,7 @@ class Explanation(msgspec.Struct, frozen=True):
     position: int
     """The character offset of the node in the canonical text of the whole filter."""
     decided_by: tuple[int, ...] = ()
-    """Indexes of the operands that determined the result. For `and` and `or`, those with the same value as the node."""
+    """Indexes of the operands that determined this node's result: for `and` and `or`, those with the same result."""
     operands: tuple[Explanation, ...] = ()
     reason: str = ""
     """Why a predicate had its result; empty for other nodes.
@@ -77,7 +77,7 @@ class Explanation(msgspec.Struct, frozen=True):
     detail: str = ""
     """The reason as a readable phrase, including the attribute's value."""
     off_by: float | None = None
-    """Distance from the bound, if finite: in the attribute's unit for below and above, in metres for far."""
+    """How far the value missed the predicate's bound, if finite: in the attribute's unit, or metres for `near`."""
 
     def to_change(self) -> tuple[Explanation, ...]:
         """Return the smallest set of predicates whose results must change for this node to be true."""
@@ -233,7 +233,7 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
 
 
 def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
-    """Describe how `value` differs from a look-alike string in `asked`. Return "" if there is no look-alike."""
+    """Describe how `value` differs from a filter string in `asked` that looks the same. Return "" if none does."""
     for one in asked:
         described = difference(value, one) if isinstance(value, str) and isinstance(one, str) else None
         if described is not None:
@@ -275,7 +275,7 @@ def _place_finding(node: WithinBox | NearPoint, attributes: Mapping[str, object]
 
 
 def _unknown(name: str, attributes: Mapping[str, object], kinds: list[int]) -> Finding | None:
-    """Return a Finding if the attribute is absent, null or not of one of these types; otherwise None."""
+    """Explain why a predicate is unknown: its attribute is absent, null or of another type. Otherwise return None."""
     kind = kind_of(attributes[name]) if name in attributes else normal.ABSENT
     if kind in kinds:
         return None

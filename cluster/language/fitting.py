@@ -51,7 +51,7 @@ MAX_MISFITS = 3
 """Maximum number of mismatched attributes reported for one filter."""
 
 KINDS = (NULL, BOOL, NUMBER, STRING)
-"""The order of the counts of `Seen.names`."""
+"""The value types, in the order in which `Seen.names` lists an attribute's counts."""
 _PLACES: dict[type, int] = {type(None): 0, bool: 1, int: 2, float: 2, str: 3}
 _WORDS = {NULL: "null", BOOL: "true or false", NUMBER: "a number", STRING: "text"}
 _ALIKE = str.maketrans({"0": "o", "1": "l", "i": "l", "|": "l", "5": "s", "-": None, "_": None, ".": None, " ": None})
@@ -65,7 +65,7 @@ class Seen(msgspec.Struct, array_like=True):
     names: dict[str, list[int]] = {}
     """For each attribute, the number of readings in which it was null, a bool, a number and a string."""
     more: bool = False
-    """Whether further names were ignored because MAX_NAMES was reached."""
+    """Whether some attribute names went uncounted, because MAX_NAMES were already tracked."""
 
     def add(self, attributes: Mapping[str, object]) -> None:
         """Count one reading. A value of an unsupported type counts as absent."""
@@ -184,7 +184,7 @@ def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
 
 
 def _mask(atom: AnyAtom) -> int:
-    """Return the mask of value types that can satisfy the atom."""
+    """Return the bitmask of value types that can satisfy one attribute test (atom) of a filter."""
     if isinstance(atom, Kinds):
         return atom.mask
     if isinstance(atom, OneOf):

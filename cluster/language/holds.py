@@ -48,7 +48,7 @@ def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
 
 
 def value_holds(atom: Kinds | Interval | StringInterval | OneOf | Pattern, value: object = _ABSENT) -> bool:
-    """Return whether a single-attribute atom holds for a value. Omit `value` to test an absent attribute."""
+    """Return whether a value passes one attribute test (atom) of a filter. Omit `value` for an absent attribute."""
     kind = ABSENT if value is _ABSENT else _KIND_OF_TYPE.get(type(value), 0)
     if isinstance(atom, Interval):
         return kind == NUMBER and _inside(value, atom.low, atom.high, atom.low_open, atom.high_open)

@@ -108,7 +108,7 @@ def _single(atom: Kinds | Interval | StringInterval | OneOf | Pattern) -> list[D
 
 
 def _drafts(*conjunctions: list[AnyAtom]) -> list[Draft]:
-    """Simplify each conjunction per attribute, and drop the contradictory ones."""
+    """Simplify the tests on each attribute of each conjunction, and drop the conjunctions that can never be true."""
     drafts: list[Draft] = []
     for atoms in conjunctions:
         by_attribute: Draft = {}

@@ -25,7 +25,7 @@ class Atom(msgspec.Struct, frozen=True, array_like=True, tag_field="atom"):
 
 
 class Kinds(Atom, frozen=True, array_like=True, tag="k"):
-    """Holds if the type of the attribute's value is in `mask`. ABSENT counts as a type."""
+    """A test that the attribute's type is in the bitmask `mask`. Being absent counts as a type."""
 
     attribute: str
     mask: int
@@ -99,7 +99,7 @@ attribute.
 """
 
 NOTHING: NormalForm = ((Kinds("", NULL),),)
-"""A normal form that matches nothing, because no attribute has an empty name.
+"""A filter, in normal form, that matches nothing: it requires an attribute with an empty name, which cannot exist.
 
 It keeps a subscription open while the user's permission or the client's context rules out every match.
 """

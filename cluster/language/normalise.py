@@ -33,7 +33,7 @@ _VALUES_PER_MERGE = 8
 
 
 class Work:
-    """A process-wide count of conjunction merges during normalisation. A merge takes a few microseconds.
+    """A process-wide count of the steps spent normalising filters. A step ANDs two conjunctions in a few microseconds.
 
     To measure the CPU cost of a filter, even a rejected one, read the counter before and after.
     """
@@ -68,7 +68,7 @@ def normal_form(tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> NormalForm
 
 
 class _Expansion:
-    """Expands one tree to disjunctive normal form, within a budget of merges."""
+    """Expands one filter tree to disjunctive normal form, within a limit on the work that this may take."""
 
     __slots__ = ("_limit", "_merges_left")
 
@@ -102,7 +102,7 @@ class _Expansion:
         return product
 
     def within_limit(self, drafts: list[Draft]) -> list[Draft]:
-        """Check the conjunction limit. Drafts over the limit are deduplicated first, and rejected if still too many."""
+        """Return the conjunctions, deduplicated if they exceed the limit. Raises FilterError if still too many."""
         if len(drafts) <= self._limit:
             return drafts
         drafts = list({_key(_finished(draft)): draft for draft in drafts}.values())
@@ -111,7 +111,7 @@ class _Expansion:
         return drafts
 
     def _merge(self, one: Draft, other: Draft) -> Draft | None:
-        """Return the AND of two conjunctions as a new draft, or None if they contradict each other."""
+        """Return the AND of two conjunctions as a new conjunction, or None if they contradict each other."""
         merged = one | other
         if len(merged) == len(one) + len(other):
             return merged

@@ -35,7 +35,7 @@ Item = TypeVar("Item")
 
 BUILTINS = ("exists", "missing", "within", "near")
 TESTS = ("is", "not", "between", "in", *patterns.OPERATORS)
-"""The token kinds that can start a `test`."""
+"""The tokens that can start a test after an attribute or value, such as `between`, `in` or `is`."""
 
 
 class Parser(Generic[Node]):
@@ -145,7 +145,7 @@ class Parser(Generic[Node]):
         return True
 
     def _test(self, attribute: str) -> tuple[bool, Predicate]:
-        """Parse the `test` after an attribute or value. Return whether it is negated, and the predicate."""
+        """Parse a test such as `between 1 and 2` or `not in (1)`. Return whether it is negated, and the predicate."""
         kind, _, position = self.tokens[self.at]
         if kind == "is":
             self.at += 1

@@ -15,14 +15,14 @@ from cluster.language.tree import NearPoint, Tree, WithinBox
 
 SLACK = 0.5
 LOOSEST = 3
-"""An indexed shape is replaced once its width differs from the exact shape's by this factor, as after zooming a map."""
+"""A moving client's padded circle or box is re-indexed once its width differs from the real one's by this factor."""
 _ROUNDING_METRES = 0.5
 """Safety margin that exceeds the combined rounding error of three distance calculations."""
 _AROUND_THE_EARTH_METRES = 2 * math.pi * geo.EARTH_RADIUS_METRES
 
 
 def with_slack(exact: Tree, *, widens: bool) -> Tree:
-    """Return the predicate to index: a circle or box is enlarged if `widens`, else shrunk. Others are unchanged."""
+    """Pad a circle or box for the index, to allow small moves: enlarge it if `widens`, else (under `not`) shrink it."""
     slack = SLACK if widens else -SLACK
     if isinstance(exact, NearPoint) and exact.metres < _AROUND_THE_EARTH_METRES:
         return replace(exact, metres=exact.metres * (1 + slack))
@@ -36,7 +36,7 @@ def with_slack(exact: Tree, *, widens: bool) -> Tree:
 
 
 def is_within_slack(exact: Tree, indexed: Tree, *, widens: bool) -> bool:
-    """Return whether the indexed predicate still passes everything that the exact one does, and not far more."""
+    """Return whether the padded shape in the index still matches all that the exact shape does, and not far more."""
     inner, outer = (exact, indexed) if widens else (indexed, exact)
     if isinstance(inner, NearPoint) and isinstance(outer, NearPoint):
         apart = geo.metres_between(

@@ -1,4 +1,4 @@
-"""Parses the text of a filter into a tree. A filter is a `disjunction` of the grammar in `parser.py`, with:
+"""Parses the text of a filter into a syntax tree. It extends the grammar in `parser.py` with this production:
 
     predicate = name ("==" | "=" | "!=" | "<>" | "<" | "<=" | ">" | ">=") literal
               | name test | builtin | group | "true"
@@ -40,7 +40,7 @@ def template_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
 
 
 def filter_and_rule(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[Tree, int | None]:
-    """Parse the filter part of a subscription. Return its template and the offset after `then` (None without a rule).
+    """Parse a subscription's filter. Return its tree, and the offset of the rule after `then` (None without a rule).
 
     Raises FilterError like `tree_of_text`.
     """
