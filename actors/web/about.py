@@ -1,4 +1,4 @@
-"""Builds the response of `GET /about`: the map's quantities, their limit values, and its background."""
+"""Builds the response of `GET /about`: the map's measured quantities (such as NO2), limits and background."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ class History:
         return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query)
 
     async def _permission(self) -> Permission | None:
-        """Return the web user's permission, or None if there is no output or that user is missing or disabled."""
+        """Return what the web user may receive, or None without an output log or if the user is missing or disabled."""
         if self._config.output.path is None:
             return None
         return (await self._users.gate()).permission(self._config.web.user)
