@@ -53,7 +53,7 @@ RULES = {
 }
 GAP_US = 1000
 ROUND_US = 50_000
-"""The tick interval of a connection point."""
+"""How often the rules' clock advances, in microseconds, as in a connection point."""
 
 Matches = list[tuple[Arrival, dict[str, Any]]]
 
@@ -71,7 +71,7 @@ def readings(count: int, keys: int, seed: int) -> Matches:
 
 
 def fold_all(rule: str, stream: Matches) -> Fold:
-    """Feed all readings to a new fold, keeping its event-time clock two seconds behind them."""
+    """Feed all readings to a new rule evaluator (fold), keeping its event-time clock two seconds behind them."""
     fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
     take, tick = fold.take, ROUND_US
     for arrival, attributes in stream:
@@ -84,7 +84,7 @@ def fold_all(rule: str, stream: Matches) -> Fold:
 
 
 def bytes_per_key(rule: str, stream: Matches) -> int:
-    """Return the bytes that a fold allocates per key, or 0 if it has no keys."""
+    """Return the bytes that evaluating a rule allocates per grouping key, or 0 if the rule has no keys."""
     tracemalloc.start()
     fold = fold_all(rule, stream)
     size = tracemalloc.get_traced_memory()[0]
@@ -93,7 +93,7 @@ def bytes_per_key(rule: str, stream: Matches) -> int:
 
 
 def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveFold]:
-    """Feed the readings to a fold, and yield its state changes after every `count` readings."""
+    """Feed the readings to a rule evaluator (fold), and yield its state changes after every `count` readings."""
     fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
     recorder = FoldRecorder(fold)
     for first in range(0, len(stream), count):
@@ -114,7 +114,7 @@ def queue_commits(stream: Matches, count: int) -> Iterator[Append]:
 
 
 def on_disk(name: str, commits: Iterator[SaveFold | Append], matches: int, directory: str | None) -> dict[str, float]:
-    """Write the commits to a temporary session store. Return measurements whose keys start with `name`."""
+    """Write state changes to a temporary session store. Return measurements whose keys start with `name`."""
     size, waits = 0, []
     with tempfile.TemporaryDirectory(dir=directory) as folder:
         store = SessionStore(Path(folder, "sessions.db"), DeadLetters(Path(folder, "letters"), 0))

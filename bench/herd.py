@@ -71,7 +71,7 @@ def connector_for(url: str, tls: Tls | None) -> TcpConnector:
 
 
 class HerdClient:
-    """A client of the herd. `back` is its recovery time in this round; `heard` lists the verified rounds."""
+    """A client that is repeatedly disconnected. `back` is its latest recovery time; `heard` lists verified rounds."""
 
     def __init__(self, url: str, number: int, tls: Tls | None) -> None:
         self.number = number
@@ -95,7 +95,7 @@ class HerdClient:
                 self.back = time.monotonic()
 
     def cut(self, round: int) -> None:
-        """Abort the connection and start a new round."""
+        """Abort the client's connection, which starts a new round of reconnecting."""
         self.round, self.back = round, None
         self.connector.attempts = 0
         if self.connector.transport is not None:
@@ -141,7 +141,7 @@ async def _herd(urls: list[str], ca: str | None, numbers: range, timeout_s: floa
 
 
 def herd(urls: list[str], ca: str | None, numbers: range, timeout_s: float, pipe: Connection) -> None:
-    """Run a process of herd clients. It sends None when they are connected, and exits when it receives None.
+    """Run a process of reconnecting clients. It sends None when they are connected, and exits on receiving None.
 
     The command ("cut", round) returns each client's recovery time and the total connection attempts. The command
     ("heard", round) returns the numbers of lost and duplicated publications.

@@ -81,7 +81,7 @@ class World:
         self.settle()
 
     def publish(self, connection: int, run: list[bytes]) -> bool:
-        """Publish as much of the batch as the publish window allows. Return whether that part was acknowledged."""
+        """Publish as much of the batch as flow control allows. Return whether that part was acknowledged."""
         run = run[: self._window[connection]]
         if not run:
             return False

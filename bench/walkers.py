@@ -42,11 +42,11 @@ RADIUS, STEP = 500, 50
 METRES_PER_DEGREE = 111_195
 READINGS = 200
 REPORT_S = 2.0
-"""How long to wait for all slices to report their counters to the coordinator."""
+"""How long to wait for all broker processes to report their counters to the coordinator."""
 
 Place = tuple[float, float]
 Meter = Callable[[], Awaitable[tuple[int, float]]]
-"""A function that returns the total number of matcher index changes and the CPU seconds of all slices."""
+"""A function that returns the total number of matcher index changes and the CPU seconds of all broker processes."""
 
 
 def moved(place: Place, metres: float, angle: float) -> Place:
@@ -89,7 +89,7 @@ class Walker:
         return 1
 
     async def use_context(self) -> None:
-        """Switch to filters with context variables, and simulate a long walk to reach a typical offset in the index."""
+        """Switch to filters with `$lat` and `$lon`, then walk on, so the indexed area lags as after a long walk."""
         centre = self.place
         for _ in range(self._rng.randrange(60, 120)):
             self.step()
@@ -104,7 +104,7 @@ class Walker:
 async def walk(
     walkers: list[Walker], method: Callable[[Walker], Awaitable[int]], meter: Meter, options: argparse.Namespace
 ) -> dict[str, Any]:
-    """Move the walkers with one update method and return the measurements."""
+    """Move all clients, updating their location filters by one method, and return the measurements."""
     resting = deque(walkers)
     delays_ms: list[float] = []
     requests: list[int] = []
@@ -133,7 +133,7 @@ async def walk(
 
 
 async def check(walkers: list[Walker]) -> dict[str, int]:
-    """Publish readings around the walkers, and compare their notifications with brute force."""
+    """Publish readings around the moving clients, and compare their notifications with brute force."""
     rng = random.Random(1)
     places = [
         moved(rng.choice(walkers).place, rng.uniform(0, 2 * RADIUS), rng.uniform(0, math.tau)) for _ in range(READINGS)
@@ -156,7 +156,7 @@ async def check(walkers: list[Walker]) -> dict[str, int]:
 
 
 async def compare(new_client: Callable[[], Client], meter: Meter, options: argparse.Namespace) -> dict[str, Any]:
-    """Measure each update method with the same walkers on the same cluster."""
+    """Measure each way to update a location filter, with the same moving clients on the same cluster."""
     results = {}
     async with contextlib.AsyncExitStack() as clients:
         walkers = []

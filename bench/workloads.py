@@ -58,7 +58,7 @@ def workload(name: str, subscriptions: int, publications: int, seed: int, distri
 
 
 def source(name: str, subscriptions: int, publications: int, seed: int, distribution: str = "uniform") -> Source:
-    """Return a workload as conditions, which avoids parsing millions of filter texts.
+    """Return a workload whose filters are tuples instead of text, which avoids parsing millions of filters.
 
     `distribution` is "uniform" or, for the sgim workloads, "zipf" (exponent 0.8). Raises ValueError for unknown names.
     """
@@ -120,7 +120,7 @@ def form(conditions: Conditions) -> NormalForm:
 
 
 def _alternatives(condition: Condition) -> tuple[AnyAtom, ...]:
-    """Return the condition as a disjunction of atoms."""
+    """Return the condition as a list of elementary predicates, of which at least one must hold."""
     attribute, operator, operand, second = condition
     if operator in ("==", "!="):
         return (OneOf(attribute, (operand,), operator == "!="),)

@@ -12,14 +12,14 @@ Points = Sequence[tuple[float, float]]
 """A piecewise linear load curve of (seconds, publications per second). Two points at the same time form a step."""
 
 CUPUS = (95.0, 292.0, 420.0, 1000.0, 420.0, 292.0, 95.0)
-"""The rates of CUPUS's experiment (cupus-mcs-2015 section 6.1, experiment 2), up and down again."""
+"""The publication rates of the CUPUS broker's experiment 2 (cupus-mcs-2015 section 6.1), up and down again."""
 NIGHT = 0.1
 """The base rate of the `day` and `tenfold` patterns, as a fraction of the peak."""
 DAY_PARTS = 96
 
 
 def cupus(seconds: float, factor: float) -> Points:
-    """Return equally long steps through the CUPUS rates, multiplied by `factor`."""
+    """Return a load curve that steps through the CUPUS paper's rates, multiplied by `factor`, in equal times."""
     each = seconds / len(CUPUS)
     return [
         point

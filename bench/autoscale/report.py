@@ -41,7 +41,7 @@ def per_second(due: Floats, delay: Floats, quantile: float, seconds: float) -> F
 
 
 def replica_hours(run: PolicyRun) -> dict[str, float]:
-    """Return the slice-hours used by each layer."""
+    """Return the process-hours (process count times hours) used by each layer."""
     total: dict[str, float] = {}
     ends = [at for at, _ in run.sizes[1:]] + [run.end]
     for (at, sizes), until in zip(run.sizes, ends, strict=True):

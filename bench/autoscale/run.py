@@ -36,7 +36,7 @@ from cluster.config import ClientPort, Config, Metrics, load_config
 DISTINCT = 2000
 POLL_S = 0.5
 MIN_INTERVAL_S = 0.25
-"""The minimum metrics and evaluation interval of an accelerated policy."""
+"""The shortest metrics and evaluation interval of a scaling policy that is sped up for a benchmark."""
 
 
 @dataclass
@@ -59,7 +59,7 @@ class PolicyRun:
     handed: Floats
     logs: list[Arrived]
     sizes: list[tuple[float, dict[str, int]]]
-    """(time, slices by layer) at the start and after each transition."""
+    """(time, process count by layer) at the start and after each resize."""
     operations: list[dict[str, Any]]
     explained: dict[str, Any]
     trouble: list[str]
@@ -146,7 +146,7 @@ def publisher(
 def sizes_over_time(
     begin: float, initial: dict[str, int], operations: Sequence[dict[str, Any]]
 ) -> list[tuple[float, dict[str, int]]]:
-    """Return the layer sizes over time. Each change is dated at the end of its transition."""
+    """Return the layer sizes over time. Each change is dated at the end of its resize operation."""
     found = [(begin, dict(initial))]
     for one in operations:
         if one["state"] == "done":
@@ -156,7 +156,7 @@ def sizes_over_time(
 
 
 def has_shrunk(sizes: Sequence[tuple[float, dict[str, int]]]) -> bool:
-    """Return whether the final number of slices is below the maximum."""
+    """Return whether the cluster ended with fewer processes than it had at its peak."""
     return sum(sizes[-1][1].values()) < max(sum(one.values()) for _, one in sizes)
 
 

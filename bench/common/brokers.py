@@ -69,7 +69,7 @@ async def _is_open(port: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def own_broker(directory: str, gather_ms: int) -> AsyncIterator[RunningBroker]:
-    """Run Kittiwake with one slice per layer, and yield its MQTT port and pids."""
+    """Run Kittiwake with one process per layer, and yield its MQTT port and pids."""
     from actors.launch import launch
     from bench.common.load import PATIENT
     from cluster.config import ClientPort, Config, Flow, MqttSettings

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 PIECES = 800
-"""The number of work items that `pauses` times. Each takes about a millisecond."""
+"""The number of work items, of about a millisecond each, that are timed to measure scheduling jitter."""
 
 
 def environment() -> dict[str, str | int | float]:

@@ -18,7 +18,7 @@ from cluster.config import Timing
 from cluster.errors import KittiwakeError
 
 PATIENT = Timing(role_lost_ms=5_000)
-"""A long failure timeout, so that a slice that competes with the load generator for CPU is not declared dead."""
+"""A long failure timeout, so that a broker process competing with the load generator for CPU is not declared dead."""
 QUIET_S = 15.0
 """Missing notifications count as lost once none has arrived for this long."""
 LAST_S = 60.0
@@ -54,7 +54,7 @@ class Log:
 
 
 class Columns:
-    """A mutable builder for a Log."""
+    """Collects one subscriber's notifications in growing columns, to build a `Log`."""
 
     def __init__(self) -> None:
         self.publisher = array("H")

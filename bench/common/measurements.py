@@ -1,4 +1,4 @@
-"""Computes latency, delivery gaps, throughput and the timeline of view changes.
+"""Computes latency, delivery gaps, throughput and the timeline of cluster membership (view) changes.
 
 All times are in seconds of one clock. A window is the half-open interval [begin, end).
 """
@@ -45,7 +45,7 @@ def gaps(due: Floats, arrival: Floats) -> tuple[Floats, Floats]:
 
 
 def longest_gap_ms(due: Floats, arrival: Floats, window: Window) -> float | None:
-    """Return the longest gap, in milliseconds, that overlaps the window; None when nothing arrived."""
+    """Return the longest delivery stall that overlaps the time window, in milliseconds; None if nothing arrived."""
     begins, ends = gaps(due, arrival)
     chosen = (ends >= window[0]) & (begins < window[1])
     return round(float((ends - begins)[chosen].max()) * 1e3, 3) if chosen.any() else None
@@ -83,7 +83,7 @@ def bin_quantiles(due: Floats, delay: Floats, window: Window, quantile: float) -
 
 @dataclass
 class Span:
-    """One phase of a view change. `step` numbers the changes from 0; -1 is the process startup before the first."""
+    """One phase of a cluster membership change. `step` numbers the changes from 0; -1 is the process startup."""
 
     step: int
     phase: str
@@ -95,7 +95,7 @@ PHASES = ("prepare", "copy", "switch", "retire", "abort")
 
 
 def spans(requested: float, done: float, steps: Sequence[tuple[float, dict[str, Any]]]) -> list[Span]:
-    """Estimate the start and end time of each phase of a series of view changes.
+    """Estimate the start and end time of each phase of a series of cluster membership (view) changes.
 
     `steps` pairs each view change with the time at which its completion was observed. The coordinator reports only
     durations, so phases are laid out backwards from that time, or from the start of the next change if earlier.
@@ -117,7 +117,7 @@ def spans(requested: float, done: float, steps: Sequence[tuple[float, dict[str, 
 
 
 def phases_s(steps: Sequence[dict[str, Any]]) -> dict[str, float]:
-    """Return the seconds spent in each phase, over all view changes."""
+    """Return the seconds spent in each phase, summed over all cluster membership (view) changes."""
     total: dict[str, int] = {}
     for step in steps:
         for phase, spent in step["phases_ms"].items():

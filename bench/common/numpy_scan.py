@@ -1,4 +1,4 @@
-"""A vectorised brute-force matcher: the baseline for the index, and the oracle of the benchmarks.
+"""A vectorised brute-force matcher: the speed baseline for the index, and the benchmarks' source of expected matches.
 
 Each attribute has up to three columns with one row per conjunction: a low bound, a high bound and an equality value.
 Patterns are evaluated once per distinct string. Other predicates (types, negations, locations, integers beyond 2**53)
@@ -27,7 +27,7 @@ _PATTERN_CACHE_SIZE = 10_000
 
 @dataclass
 class _Column:
-    """The predicates on one attribute. An absent bound is infinite. `value` is an id from `numbers`, or 0 for any."""
+    """All subscriptions' predicates on one attribute, as arrays. `value` is a required value's id, or 0 for any."""
 
     low: npt.NDArray[np.float64] | None = None
     high: npt.NDArray[np.float64] | None = None

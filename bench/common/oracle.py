@@ -80,7 +80,7 @@ def expect(publications: Sequence[dict[str, Any]], forms: Sequence[NormalForm], 
 
 @dataclass
 class Arrived:
-    """A decoded `Log`. `number` is each publication's position in the combined sequence of all publishers."""
+    """One subscriber's notifications as arrays. `number` is each publication's position in the combined sequence."""
 
     number: Integers
     publisher: Integers
@@ -90,7 +90,7 @@ class Arrived:
 
 
 def arrived(log: Log, publishers: int) -> Arrived:
-    """Decode a log. A notification from an unknown publisher gets the number -1."""
+    """Decode a subscriber's record of notifications. One from an unknown publisher gets the number -1."""
     publisher = np.frombuffer(log.publisher, np.uint16).astype(np.int64)
     sequence = np.frombuffer(log.sequence, np.uint64).astype(np.int64)
     number = np.where(publisher < publishers, (sequence - 1) * publishers + publisher, -1)
@@ -134,7 +134,7 @@ class Verdict:
     differences: int = 0
     """Notifications that were unexpected or listed the wrong subscriptions."""
     required: int = 0
-    """The number of deliveries that churned subscriptions had to receive. This is not an error count."""
+    """How many deliveries were mandatory for the short-lived (churned) subscriptions. Not an error count."""
     examples: list[str] = field(default_factory=list, compare=False)
 
     def add(self, other: Verdict) -> None:
@@ -202,7 +202,7 @@ def matched_by(logs: Sequence[Arrived], total: int, publishers: int) -> Floats:
 
 @dataclass
 class Churned:
-    """A `ChurnLog` decoded into arrays."""
+    """The timings of the short-lived (churned) subscriptions, decoded into arrays."""
 
     client: Integers
     filter: Integers
@@ -233,7 +233,7 @@ def check_churned(
     matched: Floats,
     window: tuple[float, float] = (-np.inf, np.inf),
 ) -> Verdict:
-    """Check that the churned subscriptions received all required notifications and no forbidden ones.
+    """Check that the short-lived (churned) subscriptions received all required notifications and no forbidden ones.
 
     Args:
         logs: The notifications of each client.
@@ -281,7 +281,7 @@ def check_churned(
 def _describe_error(
     churn: Churned, place: int, number: int, handed: Floats, matched: Floats, missing: bool, matches: bool
 ) -> str:
-    """Describe a missing or forbidden notification of a churned subscription."""
+    """Describe a missing or forbidden notification of a short-lived (churned) subscription."""
     times = ", ".join(
         f"{name} {getattr(churn, name)[place]:.6f}" for name in ("due", "asked", "acked", "closing", "closed")
     )
@@ -293,7 +293,7 @@ def _describe_error(
 
 
 def _occurrences(own: Integers, distinct: int, first: int, last: int) -> Integers:
-    """Return the publications in range(first, last) that repeat one of the distinct publications in `own`."""
+    """Return the positions in range(first, last) at which the cyclic workload sends one of the publications `own`."""
     if first >= last or not len(own):
         return np.zeros(0, np.int64)
     rounds = np.arange(first // distinct, (last - 1) // distinct + 1) * distinct

@@ -1,4 +1,4 @@
-"""Simulates a slower CPU for each slice of a running cluster, for latency and autoscaler benchmarks.
+"""Simulates a slower CPU for each broker process of a running cluster, for latency and autoscaler benchmarks.
 
 After processing a batch of events and before flushing its output, a slice sleeps for the extra time that the slower CPU
 would have needed. The slice reports this sleep as useful time. With `bench/throttle.py`, most pauses fall between
@@ -45,7 +45,7 @@ class SlowCore:
 
 
 def slow_down(shell_class: Any, core: SlowCore) -> None:
-    """Patch a shell class to pause after each batch of events, before it flushes its output."""
+    """Patch a broker process's I/O class (shell) to sleep after each batch of events, before it flushes output."""
     drain, flush = shell_class._drain, shell_class._flush
     in_turn = False
 
@@ -72,7 +72,7 @@ def _install(_actor: object, share: float) -> None:
 
 
 async def slowed(share: float) -> asyncio.Task[None]:
-    """Slow down every slice and spare of the cluster. Return a task that also slows down new ones."""
+    """Slow down every broker process, including spare ones. Return a task that also slows down new processes."""
     import ray
 
     seen: set[str] = set()

@@ -55,7 +55,7 @@ class DeviceClient(asyncio.Protocol, ABC):
 
     @abstractmethod
     def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
-        """Parse complete messages and signal any replies. Return the payloads and the unparsed bytes."""
+        """Parse the broker's messages and wake any waiting request. Return the payloads and the unparsed bytes."""
 
 
 def _packet(kind: int, body: bytes) -> bytes:

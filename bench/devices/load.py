@@ -14,13 +14,13 @@ from bench.common.process import run
 from bench.devices.clients import DeviceClient
 
 CONNECTING = 100
-"""The number of concurrent logins."""
+"""The number of devices that log in concurrently."""
 TURN_S = 0.002
 """The interval at which the device process sends all readings that are due."""
 LAST_S = 5.0
 """How long to wait for readings in flight after the load ends."""
 VALUES = 100_000
-"""The exclusive upper bound of `no2`. The filters partition this range, so each reading matches exactly one."""
+"""The exclusive upper bound of the `no2` attribute. Filters partition this range, so each reading matches one."""
 STRIDE = 61_803
 """The increment between consecutive `no2` values. The golden ratio spreads them evenly."""
 

@@ -79,7 +79,7 @@ class Wire:
         return not self._reader.at_eof()
 
     async def login(self, client_id: str, window: int = 1024) -> bool:
-        """Send Hello and return whether the broker replied with Welcome."""
+        """Send the Hello (login) frame, and return whether the broker accepted it with a Welcome frame."""
         instance = random.getrandbits(63)
         await self.send(encode_frame(Hello(VERSION, client_id, instance, window)))
         with contextlib.suppress(TimeoutError, OSError):
@@ -119,7 +119,7 @@ class Wire:
         return self.acknowledged >= upto
 
     async def ending(self, patience_s: float = PATIENCE_S, *, answer: bool = False) -> None:
-        """Wait for the broker to close the connection, and record the outcome. With `answer`, keep sending Pong."""
+        """Wait for the broker to close the connection, and record the outcome. `answer` keeps sending Pong frames."""
         try:
             async with asyncio.timeout(patience_s):
                 while await self._take():
@@ -285,7 +285,7 @@ async def huge_first_frame(attack: Attack) -> None:
 
 
 async def silent(attack: Attack) -> None:
-    """Open 700 idle connections, and 50 that send Hello one byte at a time."""
+    """Open 700 idle connections, and 50 that send their login frame one byte at a time."""
     hello = encode_frame(Hello(VERSION, "drip", 1, 1024))
     patience_s = attack.seconds if attack.scale < 1 else PATIENCE_S
 
@@ -399,7 +399,7 @@ async def bad_publications_attack(attack: Attack) -> None:
 
 
 async def over_credit(attack: Attack) -> None:
-    """Publish beyond the message and byte credit on 40 connections."""
+    """Publish more messages and bytes than the broker's flow control allows, on 40 connections."""
     small = msgpack.packb({"attack": True})
     large = msgpack.packb({"attack": "s" * 60_000})
 

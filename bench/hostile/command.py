@@ -127,7 +127,7 @@ def attacker(
 
 
 class Sampler:
-    """Samples the slices' resident memory. Each row is (time, megabytes by slice)."""
+    """Samples the broker processes' resident memory. Each row is (time, megabytes by process)."""
 
     def __init__(self, pids: dict[str, int]) -> None:
         self.pids = pids
@@ -139,7 +139,7 @@ class Sampler:
             await asyncio.sleep(SAMPLE_S)
 
     def growth(self, begin: float, end: float) -> dict[str, float]:
-        """Return each slice's peak memory in the interval minus its memory at the start."""
+        """Return each broker process's peak memory in the interval minus its memory at the start."""
         base = [sizes for when, sizes in self.rows if when <= begin][-1]
         seen = [sizes for when, sizes in self.rows if begin <= when <= end] or [base]
         return {name: round(max(sizes[name] for sizes in seen) - base[name], 2) for name in self.pids}

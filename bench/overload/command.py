@@ -79,7 +79,7 @@ def normal_after_s(due: Floats, acknowledged: Floats, phase: Phase, calm_p99_ms:
 
 
 def sizes(samples: Samples, calm: Phase, over: Phase) -> tuple[dict[str, dict[str, float]], float, bool]:
-    """Return each slice's memory use, the largest growth during overload, and whether all growth is within limits."""
+    """Return each process's memory use, the largest growth during overload, and whether all growth is within limits."""
     half = (over.begin + over.end) / 2
     found: dict[str, dict[str, float]] = {}
     growth, bounded = 0.0, True

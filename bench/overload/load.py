@@ -22,7 +22,7 @@ from cluster.errors import KittiwakeError
 
 TICK_S = 0.005
 BATCH = 256
-"""The maximum rounds per batch. A batch fits in one frame, so batches stay in order."""
+"""The maximum publications per publisher in one batch. A batch fits in one frame, so batches stay in order."""
 BACKLOG = 16_384
 """The maximum number of unacknowledged publications per publisher: twice the default publish window."""
 
@@ -33,7 +33,7 @@ class Batches:
 
     publisher: bytes
     first: bytes
-    """The round of the batch's first publication."""
+    """The position of the batch's first publication in its publisher's sequence."""
     count: bytes
     due: bytes
     acknowledged: bytes

@@ -1,4 +1,4 @@
-"""Compares SGIM or the covering forest with the index, on the same filters and publications.
+"""Compares a published matching algorithm (SGIM or the covering forest) with Kittiwake's index, on the same data.
 
 The index starts from encoded publications and returns sorted hits. The paper's engine gets decoded publications and
 returns unsorted matches, which favours it. Its operation counts are independent of the implementation language.

@@ -1,4 +1,4 @@
-"""The covering forest of CUPUS (deliverable D4.5.1, section 4.4.1), in interpreted Python.
+"""The CUPUS broker's matching algorithm (D4.5.1, 4.4.1): trees in which each filter covers its narrower children.
 
 A filter covers another if every publication that matches the other matches it too. Each node covers its children and
 has one parent, and no sibling covers another. A publication that fails a node skips the node's subtree.
@@ -29,7 +29,7 @@ class Forest:
     """Matches publications against filters, which are numbered from 0."""
 
     def __init__(self, filters: list[Conditions]) -> None:
-        """Build the forest. Raises ValueError for a filter that is not a box."""
+        """Build the forest. Raises ValueError for a filter that is not one interval per attribute (a box)."""
         self.roots: list[Node] = []
         self.counts = {"nodes": 0, "predicates": 0}
         """Nodes visited and predicates evaluated, over all calls of `match`."""

@@ -1,4 +1,4 @@
-"""Compares the four routing schemes by the CPU time of each matcher's index.
+"""Compares four ways to spread subscriptions and publications over matchers, by each matcher's CPU time.
 
 `total_us` is the busiest matcher's time plus one access point's share of the routing time. It assumes as many access
 points as matchers, which favours routing by value. Sockets, replies and the exit point's join are not included.

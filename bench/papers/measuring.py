@@ -39,7 +39,7 @@ def batches_of(publications: list[Publication], size: int) -> list[Batch]:
 
 
 def match_all(index: Index, batches: list[Batch]) -> None:
-    """Decode and match the batches, and drop the hits."""
+    """Decode and match the batches for timing, and discard the results."""
     for batch in batches:
         index.match(DecodedBatch(batch.lengths, batch.payload))
 
@@ -53,7 +53,7 @@ def warm_up(index: Index, batches: list[Batch]) -> None:
 
 
 def index_matches(index: Index, batches: list[Batch]) -> list[Numbers]:
-    """Return the index's matches, as `pairs` for each batch."""
+    """Return the index's matches for each batch, with each (publication, subscription) pair packed as an integer."""
     found = []
     for batch in batches:
         hits = index.match(DecodedBatch(batch.lengths, batch.payload))
@@ -67,7 +67,7 @@ def pairs(publications: npt.ArrayLike, subscriptions: npt.ArrayLike) -> Numbers:
 
 
 def in_order(parts: Iterable[Numbers]) -> Numbers:
-    """Return all pairs in ascending order. Duplicates stay, so that a comparison finds them."""
+    """Return all (publication, subscription) matches, sorted. Duplicates stay, so that a comparison finds them."""
     return np.sort(np.concatenate(list(parts)))
 
 
@@ -87,7 +87,7 @@ def cpu_us(jobs: Mapping[Name, Callable[[], object]], repeats: int, publications
 
 
 def summary(name: str, times: list[float]) -> dict[str, float]:
-    """Return the median under `name`, and the range."""
+    """Return the median of repeated timings under the key `name`, together with their range."""
     return {
         name: round(statistics.median(times), 3),
         f"{name}_min": round(min(times), 3),

@@ -28,7 +28,7 @@ from bench.papers.measuring import Batch, Numbers
 from bench.workloads import Publication
 
 QUADTREE_LEVELS = 4
-"""As in the thesis's evaluation: 85 scopes, of which 64 are leaves."""
+"""The depth of the quadtree that divides the space among matchers: 85 regions, of which 64 are leaves."""
 
 
 class Routing(Protocol):
@@ -42,7 +42,7 @@ class Routing(Protocol):
 
 
 class Hash:
-    """Partitions the subscriptions."""
+    """Routing that gives each matcher a share of the subscriptions, and all publications."""
 
     def __init__(self, matchers: int) -> None:
         self._matchers = matchers
@@ -55,7 +55,7 @@ class Hash:
 
 
 class Copies:
-    """Partitions the publications."""
+    """Routing that gives each matcher all subscriptions, and a share of the publications."""
 
     def __init__(self, matchers: int) -> None:
         self._matchers = matchers
@@ -68,7 +68,7 @@ class Copies:
 
 
 class Cells:
-    """Partitions the space of some numeric attributes."""
+    """Routing that gives each matcher regions (cells) of the value space of some numeric attributes."""
 
     def __init__(self, cuts: dict[str, list[float]], owners: Numbers) -> None:
         """Set up the routing.
@@ -112,7 +112,7 @@ class Cells:
 
 
 def by_range(attribute: str, sample: list[Publication], matchers: int) -> Cells:
-    """Return ranges of the attribute that divide the sample's publications equally."""
+    """Return a routing by value ranges of one attribute, chosen to divide the sample's publications equally."""
     cuts = np.quantile(values_of(attribute, sample), np.arange(1, matchers) / matchers)
     return Cells({attribute: cuts.tolist()}, np.arange(matchers))
 
@@ -120,7 +120,7 @@ def by_range(attribute: str, sample: list[Publication], matchers: int) -> Cells:
 def by_quadrant(
     attributes: Sequence[str], sample: list[Publication], matchers: int, levels: int = QUADTREE_LEVELS
 ) -> Cells:
-    """Return the leaves of a quadtree over the sample's extent. Each matcher gets as many leaves, in hashed order."""
+    """Return a routing by the leaves of a quadtree over the sample's area, spread evenly over matchers by hash."""
     side = 2 ** (levels - 1)
     cuts = {}
     for attribute in attributes:

@@ -36,7 +36,7 @@ class Sgim:
     """Matches publications against filters, which are numbered from 0."""
 
     def __init__(self, filters: list[Conditions]) -> None:
-        """Group the filters. Raises ValueError for a filter that has none of the paper's three shapes."""
+        """Group the filters. Raises ValueError for a filter whose form the SGIM algorithm does not support."""
         self.counts = {"groups": 0, "predicates": 0}
         """Group bounds tested and predicates evaluated, over all calls of `match`."""
         self._terms: dict[tuple[str, int], int] = {}

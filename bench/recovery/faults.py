@@ -1,4 +1,4 @@
-"""Kills or suspends cluster processes and times the takeover.
+"""Kills or suspends cluster processes, and times how long their replacements take to serve.
 
 Signals go only to local Ray actors that the cluster's status currently lists. A takeover is complete when the slot is
 serving with a higher incarnation, and every publisher has received an acknowledgement for a publication scheduled after
@@ -22,7 +22,7 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR, EXIT_P
 
 ROLES = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT, COORDINATOR)
 WATCH_S = 0.05
-"""The status polling interval, which limits the precision of `Fault.serving`."""
+"""The cluster status polling interval, which limits the precision of the measured recovery times."""
 HEARD_MS = 1000
 """A resumed process counts as recovered if its last heartbeat is more recent than this."""
 GONE_S = 10.0
@@ -47,7 +47,7 @@ class Fault:
     serving: float | None = None
     acknowledged: float | None = None
     after: int | None = None
-    """The slot's incarnation after the takeover."""
+    """The incarnation number of the process that replaced the failed one."""
     zombie: bool | None = None
     """Whether a suspended and replaced process exited after resuming; None if it was not replaced."""
 
@@ -65,7 +65,7 @@ class NoVictim(Exception):
 
 
 def row_of(status: Status, role: str, slot: int) -> Row | None:
-    """Return a slot's row from the cluster status. For the coordinator, build a row of the same shape."""
+    """Return one process's row from the cluster status. For the coordinator, build a row of the same shape."""
     if role == COORDINATOR:
         own = status.get("coordinator")
         if own is None:
@@ -77,7 +77,7 @@ def row_of(status: Status, role: str, slot: int) -> Row | None:
 
 
 def victims(status: Status, role: str, spared: Sequence[tuple[str, int]]) -> list[Row]:
-    """Return the status rows of the role's serving processes, except the spared ones."""
+    """Return the status rows of the role's serving processes, except those that `spared` exempts from faults."""
     slots = [0] if role == COORDINATOR else [row["slot"] for row in status["members"] if row["layer"] == role]
     rows = [row_of(status, role, slot) for slot in sorted(slots) if (role, slot) not in spared]
     return [row for row in rows if row is not None and row["state"] == "serving" and "pid" in row]
@@ -166,7 +166,7 @@ class Injector:
                 os.kill(fault.pid, signal.SIGCONT)
 
     async def _watch(self, fault: Fault, started: str, continued: asyncio.Task[None] | None) -> None:
-        """Record the progress of the takeover in `fault`, until it completes or times out."""
+        """Record in `fault` how the failed process's replacement progresses, until it completes or times out."""
         deadline = fault.at + self._timeout_s + (fault.stop_s or 0.0)
         looked = 0.0
         while time.monotonic() < deadline and not (

@@ -70,7 +70,7 @@ class Counts:
 
 
 def count(seen: Seen) -> tuple[Counts, list[str]]:
-    """Check all deliveries against the oracle. Return the error counts and example messages."""
+    """Check all deliveries against the brute-force matches. Return the error counts and example messages."""
     counts = Counts()
     examples: list[str] = []
     total = len(seen.due)
@@ -102,7 +102,7 @@ def repeated(rows: Arrived) -> tuple[Integers, Integers]:
 
 
 def _rows(rows: Arrived, chosen: Integers) -> Arrived:
-    """Return the chosen rows without their subscription ids."""
+    """Return the chosen notifications without their subscription ids."""
     return Arrived(
         rows.number[chosen], rows.publisher[chosen], rows.time[chosen], rows.counts[chosen], np.zeros(0, np.int64)
     )
@@ -131,7 +131,7 @@ def _since(seen: Seen, time: float) -> str:
 
 
 def acknowledged_s(due: Floats, acknowledged: Floats, publishers: int, at: float) -> float:
-    """Return the seconds until every publisher had an acknowledgement for a publication due after `at`, or infinity."""
+    """Return the seconds from the time `at` until every publisher was being acknowledged again, or infinity."""
     worst = 0.0
     for place in range(publishers):
         own = acknowledged[place::publishers][due[place::publishers] > at]

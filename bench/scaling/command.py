@@ -36,7 +36,7 @@ from cluster.config import STRATEGIES
 
 
 def slices(text: str) -> Slices:
-    """Parse a size such as `1-3-1`, `2-1-3-1` (two connection points) or `1-3x2-1` (two matcher copies)."""
+    """Parse process counts per layer: `1-3-1`, `2-1-3-1` (two connection points) or `1-3x2-1` (two matcher copies)."""
     found = re.fullmatch("(?:{0}-)?{0}-{0}(?:x{0})?-{0}".format(r"([1-9]\d?)"), text)
     if found is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not three or four numbers from 1, such as 1-3-1 or 1-3x2-1")
@@ -45,7 +45,7 @@ def slices(text: str) -> Slices:
 
 
 def slices_text(sizes: Slices) -> str:
-    """Format layer sizes in the notation that `slices` parses."""
+    """Format layer sizes in the command line's notation, such as `1-3-1`."""
     copies = f"x{sizes['matcher_copies']}" if sizes["matcher_copies"] > 1 else ""
     return "-".join(f"{sizes[layer]}{copies if layer == 'matchers' else ''}" for layer in LAYERS)
 
@@ -77,7 +77,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def change_of(options: argparse.Namespace) -> Change:
-    """Return the change that the options request. Raises SystemExit if they request none."""
+    """Return the scaling operation that the options request. Raises SystemExit if they request none."""
     target = {layer: count for layer, count in options.goal.items() if count != options.start[layer]}
     if not target and options.replace is None:
         raise SystemExit("bench.scaling: --from and --to are the same and nothing is to be replaced")

@@ -1,4 +1,4 @@
-"""The open-loop publisher and churner processes of the scaling benchmark.
+"""The scaling benchmark's load: an open-loop publisher, and a churner that opens and closes subscriptions.
 
 Publisher i % publishers sends publication i at begin + i / rate. The churner opens short-lived subscriptions at a fixed
 rate. All times are in seconds of the monotonic clock.
@@ -30,12 +30,12 @@ from cluster import Client, connect
 from cluster.errors import KittiwakeError
 
 LIFE_S = 1.0
-"""The lifetime of a churned subscription, measured from its scheduled start."""
+"""The lifetime of a short-lived (churned) subscription, measured from its scheduled start."""
 
 
 @dataclass
 class ChurnLog:
-    """Packed columns with one row per churned subscription. The time of an event that never occurred is infinite.
+    """Packed columns with one row per short-lived subscription. The time of an event that never occurred is infinite.
 
     `due`, `asked` and `acked` are the times at which the subscribe request was scheduled, sent and acknowledged.
     `closing` and `closed` are the times at which the unsubscribe request was sent and acknowledged.
@@ -161,7 +161,7 @@ async def _churner(
 def churner(
     urls: list[str], filters: list[str], clients: int, publishers: int, rate: float, end: Any, pipe: Connection
 ) -> None:
-    """Run the churner process. It sends None when ready, receives the start time, and subscribes until `end.value`.
+    """Run the process that keeps opening and closing subscriptions, from a start time it receives to `end.value`.
 
     When it then receives None, it sends its clients' logs, the ChurnLog and a list of problems.
     """

@@ -30,7 +30,7 @@ CHANGES = [
     Change("connection points 2->1", {"connection_points": 1}),
     Change("matchers and exit points 1->2", {"matchers": 2, "exit_points": 2}),
 ]
-"""The changes run in this order on one cluster."""
+"""The scaling operations of `--matrix`, which run in this order on one cluster."""
 
 COLUMNS = (
     ("change", "change"),
@@ -57,7 +57,7 @@ COLUMNS = (
 
 
 def run(options: argparse.Namespace, strategy: str) -> int:
-    """Run all changes, print the results and return the exit status."""
+    """Run all scaling operations, print the results and return the exit status."""
     rows: list[dict[str, Any]] = []
     for subscriptions in options.matrix_subscriptions:
         own = copy.copy(options)
@@ -79,7 +79,7 @@ def run(options: argparse.Namespace, strategy: str) -> int:
 
 
 def table(rows: Sequence[dict[str, Any]]) -> str:
-    """Return a Markdown table with one row per change."""
+    """Return a Markdown table with one row per scaling operation."""
     lines = [
         f"| {' | '.join(heading for heading, _ in COLUMNS)} |",
         "|" + "---|" * len(COLUMNS),
@@ -110,7 +110,7 @@ def shown(value: Any) -> str:
 
 
 def comparison(rows: Sequence[dict[str, Any]]) -> str:
-    """Return a table with one row per measurement and one column per strategy."""
+    """Return a table with one row per measurement and one column per scaling strategy."""
     lines = [["", *(row["strategy"] for row in rows)]]
     for name, first in rows[0].items():
         if name in ("strategy", "environment", "trouble", "steps", "examples") or (

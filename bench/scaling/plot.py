@@ -1,4 +1,4 @@
-"""Plots throughput and latency during a change, with its phases shaded, like figure 13 of the E-SilboPS paper."""
+"""Plots throughput and latency during a resize, with its phases shaded, like figure 13 of the E-SilboPS paper."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SHADES = {"start": "0.93", "prepare": "#cfe8cf", "copy": "#ffe2b8", "switch": "#
 
 @dataclass
 class StrategyRun:
-    """The data to plot for one strategy. All times are on the same clock."""
+    """The data to plot for one scaling strategy. All times are on the same clock."""
 
     name: str
     due: Floats
@@ -28,7 +28,7 @@ class StrategyRun:
 
 
 def shades(spans: Sequence[Span], zero: float) -> list[tuple[float, float, str]]:
-    """Return (begin, end, colour) for each non-empty phase, with times relative to `zero`."""
+    """Return (begin, end, colour) for shading each phase of a resize, with times relative to `zero`."""
     return [
         (span.begin - zero, span.end - zero, SHADES.get(span.phase, "#e0c0e0"))
         for span in spans

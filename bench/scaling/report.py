@@ -49,7 +49,7 @@ def deliveries(traffic: Traffic) -> Deliveries:
 def verdict_of(
     traffic: Traffic, material: PreparedWorkload, window: Window, publishers: int
 ) -> tuple[Verdict, Verdict]:
-    """Return the delivery errors in the window, for the permanent and for the churned subscriptions."""
+    """Return the delivery errors in the time window, for the permanent and for the short-lived subscriptions."""
     first, last = (int(place) for place in np.searchsorted(traffic.due, window))
     lasting = Verdict()
     for client, rows in enumerate(traffic.logs):
@@ -87,7 +87,7 @@ def results_of(
     strategy: str,
     window: Window,
 ) -> dict[str, Any]:
-    """Return the results of one change. Delivery errors are counted for the publications due in `window`."""
+    """Return the results of one scaling operation. Delivery errors count for the publications due in `window`."""
     before = (observed.begin, observed.requested)
     during = (observed.requested, observed.done)
     after = (observed.done, observed.end)
@@ -168,7 +168,7 @@ def results_of(
 def all_results(
     options: argparse.Namespace, material: PreparedWorkload, traffic: Traffic, seen: Sequence[Observed], strategy: str
 ) -> list[dict[str, Any]]:
-    """Return the results of each change. Every publication is checked as part of exactly one change."""
+    """Return the results of each scaling operation. Every publication is checked as part of exactly one of them."""
     cuts = [-np.inf, *(observed.end for observed in seen[:-1]), np.inf]
     rows = [
         results_of(options, material, traffic, observed, strategy, window)

@@ -28,18 +28,18 @@ DISTINCT = 2000
 CHURN_FILTERS = 4000
 CHURN_CLIENTS = 4
 SETTLE_S = 2.0
-"""The warm-up time, after which the number of churned subscriptions is stable."""
+"""The warm-up time, after which short-lived subscriptions close as fast as they open."""
 WATCH_S = 0.05
 """The polling interval for the coordinator's status."""
 HEARTBEAT_S = 0.5
-"""How long to wait after a change for all slices to report their counters."""
+"""How long to wait after a scaling operation for all broker processes to report their counters."""
 
 Slices = dict[str, int]
 
 
 @dataclass
 class Change:
-    """A scaling request: new layer sizes in `target`, or the layer whose lowest slot to `replace`."""
+    """A scaling request: either new layer sizes (`target`), or a layer whose first process to `replace`."""
 
     name: str
     target: Slices = field(default_factory=dict)
@@ -48,7 +48,7 @@ class Change:
 
 @dataclass
 class Observed:
-    """The observations of one change. `steps` pairs each view change with the time its completion was observed."""
+    """What one scaling operation did. `steps` pairs each membership change with the time it was seen to complete."""
 
     change: Change
     begin: float
@@ -59,12 +59,12 @@ class Observed:
     steps: list[tuple[float, dict[str, Any]]] = field(default_factory=list)
     parked: dict[str, int] = field(default_factory=dict)
     cores_before: dict[str, float] = field(default_factory=dict)
-    """The CPU load in cores of each slice, each load generator and the whole machine, before the change."""
+    """The CPU load in cores of each broker process, each load generator and the whole machine, before scaling."""
 
 
 @dataclass
 class PreparedWorkload:
-    """A workload and its expected matches. `matches` lists the matching publications of each churn filter."""
+    """A workload and its expected matches. `matches` lists the publications that match each short-lived filter."""
 
     publications: list[dict[str, Any]]
     filters: list[str]
@@ -101,7 +101,7 @@ def prepare_workload(options: argparse.Namespace) -> PreparedWorkload:
 
 
 class Generators:
-    """Controls the subscriber, publisher and churner processes."""
+    """Controls the load processes: subscribers, publisher, and the churner that opens and closes subscriptions."""
 
     def __init__(self, options: argparse.Namespace, material: PreparedWorkload, urls: list[str]) -> None:
         self._workers = Workers()
@@ -121,7 +121,7 @@ class Generators:
         return seconds
 
     async def begin(self) -> float:
-        """Start the publisher and the churner, and return their start time."""
+        """Start publishing and opening short-lived subscriptions, and return the start time."""
         options, material, urls = self._options, self._material, self._urls
         count = options.publishers
         self._workers.start(
@@ -170,7 +170,7 @@ class Generators:
 
 
 async def execute(broker: Any, observed: Observed, strategy: str, timeout_s: float) -> None:
-    """Request the change and poll the coordinator until it finishes or times out."""
+    """Request a scaling operation and poll the coordinator until it finishes or times out."""
     admin = broker.admin
     change = observed.change
     target: dict[str, Any] = dict(change.target)
@@ -194,7 +194,7 @@ async def execute(broker: Any, observed: Observed, strategy: str, timeout_s: flo
 
 
 def steps_over(operation: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the operation's completed view changes. The status also lists those still in progress."""
+    """Return a scaling operation's completed membership changes, leaving out those still in progress."""
     ends = {"retire", "abort"}
     return [step for step in operation["steps"] if ends & step["phases_ms"].keys()]
 
@@ -222,7 +222,7 @@ def _record_parked(observed: Observed, status: dict[str, Any]) -> None:
 async def drive(
     options: argparse.Namespace, material: PreparedWorkload, start: Slices, changes: Sequence[Change], strategy: str
 ) -> tuple[Traffic, list[Observed]]:
-    """Start a cluster and apply the changes in sequence under a continuous load."""
+    """Start a cluster and run the scaling operations in sequence under a continuous load."""
     from actors.launch import launch
     from cluster.config import ClientLimits, ClientPort, Config, Layers, RaySettings
 
@@ -278,7 +278,7 @@ async def removed(broker: Any) -> dict[str, Any]:
 
 
 def held(status: dict[str, Any]) -> int:
-    """Return the sum of the subscription counters of all slices."""
+    """Return the sum of the subscription counters of all broker processes."""
     return sum((row.get("counters") or {}).get("subscriptions", 0) for row in status["members"])
 
 

@@ -44,14 +44,14 @@ from cluster.messages import CONNECTION_POINT
 
 DRAIN_S = 30.0
 WARM_UP_S = 1.0
-"""The minimum time at the start of a load that is excluded from the latency results."""
+"""The minimum time at the start of a load run that is excluded from the latency results."""
 WITHOUT, WITH = "without", "with"
 EVERYTHING = "not exists no_such_attribute"
 
 
 @dataclass
 class Part:
-    """The raw observations of one load. `slow` is the result of the slow subscribers' process."""
+    """The raw observations of one load run. `slow` is the result of the slow subscribers' process."""
 
     due: Floats
     acknowledged: Floats
@@ -94,7 +94,7 @@ def load_s(options: argparse.Namespace) -> float:
 
 
 def p99s_ms(delays: Iterable[Floats]) -> list[float]:
-    """Return the p99 latency of each load that delivered notifications."""
+    """Return the p99 latency of each load run that delivered notifications."""
     return [round(float(np.quantile(one, 0.99)) * 1e3, 3) for one in delays if len(one)]
 
 
@@ -103,7 +103,7 @@ def ratio(without: list[float], slowed: list[float]) -> float | None:
 
 
 def cpu_of(parts: Iterable[Part]) -> dict[str, float]:
-    """Return each process's total CPU seconds over the given loads."""
+    """Return each process's total CPU seconds over the given load runs."""
     total: dict[str, float] = {}
     for part in parts:
         for name, seconds in part.cpu_s.items():
@@ -112,7 +112,7 @@ def cpu_of(parts: Iterable[Part]) -> dict[str, float]:
 
 
 def seconds_of(layer: str, cpu: dict[str, float]) -> float:
-    """Return the total CPU seconds of a layer's slices."""
+    """Return the total CPU seconds of a layer's processes."""
     return sum(seconds for name, seconds in cpu.items() if name.rpartition(" ")[0] == layer)
 
 
@@ -217,7 +217,7 @@ async def _part(
     filters: list[str],
     expected: Expected,
 ) -> Part:
-    """Run one load with new clients."""
+    """Connect new clients, publish for one load run, and return its observations."""
     workers = Workers()
     end = workers.context.Value("d", float("inf"), lock=False)
     latest = workers.context.Array("d", options.publishers, lock=False)

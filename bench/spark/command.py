@@ -130,7 +130,7 @@ def timed(work: Callable[[], object]) -> float:
 
 
 def evaluate(frame: DataFrame) -> None:
-    """Evaluate the whole frame and discard the result."""
+    """Make Spark compute the whole DataFrame, and discard the result."""
     frame.write.format("noop").mode("overwrite").save()
 
 
@@ -277,7 +277,7 @@ def start_load(folder: Path, rate: float, seconds: float, segment_age_s: float) 
 
 
 def wait_for_log(folder: Path, load: subprocess.Popen[str]) -> None:
-    """Wait until the writer has sealed its first segment."""
+    """Wait until the writer has committed its first Parquet segment."""
     while True:
         if load.poll() is not None:
             raise RuntimeError(f"the writer ended with status {load.returncode}")

@@ -1,4 +1,4 @@
-"""The command line of the sweep; the package's docstring describes the method."""
+"""The command line of the throughput sweep over cluster sizes; the package's docstring describes the method."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
 
 
 def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
-    """Measure all sizes with one number of subscriptions. Raises SweepError."""
+    """Measure the throughput of all cluster sizes with one number of subscriptions. Raises SweepError."""
     settings = (options.method, options.publishers, options.subscribers, options.publications, options.seconds)
     groups = {"sizes": (ROOT, options.sizes)}
     if options.baseline is not None:

@@ -26,9 +26,9 @@ class Load(msgspec.Struct):
     """An encoded workload and its expected matches."""
 
     forms: list[bytes]
-    """Each filter's encoded normal form."""
+    """Each filter, normalised and encoded as the matchers store it."""
     publications: list[bytes]
-    """Encoded attributes; a whole number of frames."""
+    """Each publication's encoded attributes. Their number is a multiple of FRAME."""
     hit_publications: bytes
     """The publication index of each match, in ascending order (uint32)."""
     hit_filters: bytes

@@ -1,4 +1,4 @@
-"""Plots a sweep as six panels that correspond to figures 7 to 12 of the E-SilboPS paper."""
+"""Plots throughput by cluster size, in six panels that correspond to figures 7 to 12 of the E-SilboPS paper."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _by_exit_points(panel: Any, sweeps: Sweeps, sizes: Sequence[Size]) -> None:
 
 
 def _by_matchers(panel: Any, sweeps: Sweeps, sizes: Sequence[Size]) -> None:
-    """Draw a line for each way to grow: by copies, by partitions, and all layers together."""
+    """Draw a line for each way to scale out: more matcher copies, more partitions, and all layers together."""
     first = sizes[0]
     others = (first.connection_points, first.access_points, first.exit_points)
     beside = [one for one in sizes if (one.connection_points, one.access_points, one.exit_points) == others]

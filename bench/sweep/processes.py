@@ -1,4 +1,4 @@
-"""Measures wall-clock throughput, with each slice in its own process on a whole or throttled core.
+"""Measures wall-clock throughput, with each broker component in its own process on a whole or throttled core.
 
 The calling process is the load generator. It paces frames at up to twice the rate reached so far and keeps FLIGHT_S of
 work in flight, so the busiest slice always has a queue. Filling the publish windows at once would create one large
@@ -38,13 +38,13 @@ FLIGHT_S = 0.1
 FIRST_RATE = 80_000
 """The initial throughput estimate for unthrottled cores, in publications per second."""
 RAMP = 0.25
-"""The initial fraction of a round that is not measured, because the queues are still filling."""
+"""The initial fraction of a measurement round that is ignored, because the queues are still filling."""
 SAMPLE_S = 0.02
 TIMEOUT_S = 300.0
 
 
 class _Supervisor:
-    """A stub supervisor that only records which slices the coordinator wants to start."""
+    """A stub supervisor that only records which broker processes the coordinator wants to start."""
 
     def __init__(self) -> None:
         self.incarnations: dict[Peer, int] = {}
@@ -169,7 +169,7 @@ class ProcessCluster:
         return process.pid, ours
 
     def round(self) -> Round:
-        """Measure one round, and check its deliveries. Raises SweepError."""
+        """Measure the throughput once, and check the deliveries. Raises SweepError."""
         clients, share = self._clients, self._trial.share
         sent, notifications = sum(clients.sent.values()), clients.notifications
         with Throttle(share) as throttle:
@@ -184,7 +184,7 @@ class ProcessCluster:
         return Round(self._rate / share, busiest, total, each, self._partitions, self._copies)
 
     def _saturate(self) -> list[list[float]]:
-        """Publish for one round. Return samples of [time, acknowledged count, CPU time of each slice...]."""
+        """Publish at full speed. Return samples of [time, acknowledged count, CPU time of each process...]."""
         clients, seconds = self._clients, self._trial.round_s
         before = sum(clients.acknowledged.values())
         samples: list[list[float]] = []
@@ -208,7 +208,7 @@ class ProcessCluster:
             self._receive(min(send_s - now_s, SAMPLE_S) if send_s > now_s else SAMPLE_S)
 
     def _publish(self) -> bool:
-        """Send a frame of the next publisher; return False if its window is full."""
+        """Send a frame from the next publisher; return False if it has too many unacknowledged publications."""
         clients, publisher = self._clients, self._turns[0]
         if clients.sent[publisher] - clients.acknowledged[publisher] + FRAME > WINDOW:
             return False

@@ -1,4 +1,4 @@
-"""Projects throughput from the CPU time of each slice's state machine, with the whole cluster in one process."""
+"""Estimates a cluster's throughput from the CPU time of each broker component, all run in one process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STEP_FRAMES = 4
 
 
 class _MeteredAssembly(Assembly):
-    """An in-process cluster that encodes the messages between slices and measures each slice's CPU time."""
+    """An in-process cluster that encodes the messages between its components and measures each one's CPU time."""
 
     def __init__(self, config: Config, client_output: ClientOutput) -> None:
         self.used_ns: Counter[Peer] = Counter()
@@ -38,7 +38,7 @@ class _MeteredAssembly(Assembly):
         self._perform_all(peer, out)
 
     def run(self) -> None:
-        """Deliver all queued messages and then a Drained event to each slice, until the cluster is idle."""
+        """Deliver all queued messages and let each component flush its output, until the cluster is idle."""
         while self.lanes or self.touched:
             while self.lanes:
                 self.deliver(*next(iter(self.lanes)))
@@ -74,7 +74,7 @@ class ProjectedCluster:
         self._turns = cycle(random.Random(1).sample(clients.publishers, len(clients.publishers)))
 
     def round(self) -> Round:
-        """Measure one round, and check its deliveries. Raises SweepError."""
+        """Measure the throughput once, and check the deliveries. Raises SweepError."""
         clients, used_ns = self._clients, self._assembly.used_ns
         used_ns.clear()
         before = clients.notifications

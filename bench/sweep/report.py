@@ -1,4 +1,4 @@
-"""Aggregates the rounds of a sweep and formats the results as a table."""
+"""Aggregates the repeated throughput measurements of each cluster size, and formats them as a table."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from bench.sweep.trial import Round
 from cluster.messages import DATA_LAYERS
 
 SATURATED = 0.9
-"""A result is valid only if the busiest slice used at least this fraction of its CPU share."""
+"""A throughput result is valid only if the busiest process used at least this fraction of its CPU share."""
 
 Results = dict[str, dict[str, Any]]
 """The JSON results of each cluster size, keyed by the size's name."""
 
 
 def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
-    """Return the results of each size, relative to the first."""
+    """Return the throughput results of each cluster size, with its speed-up over the first size."""
     results: Results = {}
     first = next(iter(rounds))
     base = median(one.publications_per_second for one in rounds[first])
@@ -65,7 +65,7 @@ def label(method: str, share: float) -> str:
 
 
 def table(document: Mapping[str, Any]) -> str:
-    """Return a sweep as Markdown, a table for each number of subscriptions."""
+    """Return the throughput of each cluster size as Markdown, with a table for each number of subscriptions."""
     head = ["size", "publications/s", "range", "speed-up", "efficiency", "Karp-Flatt", "limit", "µs: CP, AP, M, EP"]
     lines = []
     for count, sweep in document["by_subscriptions"].items():

@@ -1,4 +1,4 @@
-"""The size of a cluster, written as 2-1-4-2 or 2-1-4x2-2."""
+"""A cluster's process counts, as connection points-access points-matchers-exit points: 2-1-4-2 or 2-1-4x2-2."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _SIZE = re.compile(f"{_NUMBER}-{_NUMBER}-(?:{_NUMBER}x)?{_NUMBER}-{_NUMBER}")
 
 
 class Size(NamedTuple):
-    """The number of slices in each layer. `name` is the size as written on the command line."""
+    """The number of processes in each layer. `name` is the size as written on the command line."""
 
     name: str
     connection_points: int

@@ -1,4 +1,4 @@
-"""Cluster setup and result types that both sweep methods use."""
+"""Cluster setup and result types shared by both ways to measure throughput, `processes` and `projected`."""
 
 from __future__ import annotations
 
@@ -26,28 +26,28 @@ class Trial(msgspec.Struct):
     publishers: int
     subscribers: int
     round_publications: int
-    """The length of a round with the `projected` method."""
+    """Publications per measurement when throughput is estimated from CPU time (the `projected` method)."""
     round_s: float
-    """The length of a round with the `processes` method."""
+    """Seconds per measurement when throughput is measured with real processes (the `processes` method)."""
     share: float
     """The fraction of a core that each process may use."""
 
 
 class Round(msgspec.Struct):
-    """The measurements of one round."""
+    """The results of one throughput measurement of one cluster size."""
 
     publications_per_second: float
     layer_us: dict[str, float]
-    """The CPU time of each layer's busiest slice, per publication that enters the cluster."""
+    """The CPU time of each layer's busiest process, per publication that enters the cluster."""
     total_us: dict[str, float]
-    """The CPU time of all slices of each layer, per publication."""
+    """The CPU time of all processes of each layer, per publication."""
     notifications_per_publication: float
     partitions: int
     copies: int
 
 
 def configure(size: Size, directory: str) -> tuple[Config, int, int]:
-    """Return the configuration of a size, with its partitions and copies. Raises SweepError."""
+    """Return the configuration of a cluster size, and its matcher partition and copy counts. Raises SweepError."""
     layers = {
         "connection_points": size.connection_points,
         "access_points": size.access_points,
@@ -96,6 +96,6 @@ def fill(matcher: Role, forms: Sequence[bytes], keys: Sequence[int]) -> None:
 
 
 def by_layer(slice_us: Mapping[Peer, float]) -> tuple[dict[str, float], dict[str, float]]:
-    """Return the greatest and the total time of each layer's slices."""
+    """Return, per layer, the CPU time of its busiest process and the total of all its processes."""
     times = {layer: [us for peer, us in slice_us.items() if peer.layer == layer] for layer in DATA_LAYERS}
     return {layer: max(own) for layer, own in times.items()}, {layer: sum(own) for layer, own in times.items()}
