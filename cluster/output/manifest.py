@@ -24,8 +24,7 @@ from cluster.output.disk import Disk
 from cluster.output.errors import OutputError
 
 FORMAT = 2
-"""The format of a slot's manifest, write-ahead files and segments, stored in each Checkpoint. Format 1 stores no
-number, and may lack `Segment.memory` and `Segment.step`."""
+"""The version of the output log's file formats, stored in each manifest's first line. Absent in version 1."""
 FOLDER = "_kittiwake"
 LINES_MAX = 4096
 """Number of lines after which the manifest rolls to a new file, which keeps it within a few megabytes."""
@@ -54,7 +53,7 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
     """The earliest `time_accepted` of the rows."""
     time_last_us: int
     memory: int = 0
-    """Decoded size of all rows in bytes, or 0 if not measured."""
+    """Decoded size of all rows in bytes, or 0 if not measured, as may be the case in format version 1."""
     step: int = 0
     """Largest decoded size of 4,096 consecutive rows in bytes, or 0 if not measured."""
 

@@ -15,7 +15,7 @@ Offsets = dict[int, int]
 
 
 def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
-    """Return the starting offsets of a new query. Slots missing from explicit offsets start at their earliest row."""
+    """Return a new query's starting offset in each exit point's log. Logs without a given one start at the oldest."""
     if chosen == "latest":
         return {slot: one.next for slot, one in there.items()}
     begin = {slot: one.first for slot, one in there.items()}
