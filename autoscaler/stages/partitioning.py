@@ -42,7 +42,7 @@ def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
 
 
 def fewest_partitions(disruption: Disruption, partitions: int) -> int:
-    """Return the fewest matcher partitions left after one resize, which may move only `max_group_share` of the data."""
+    """Return the fewest matcher partitions that one resize may leave. `max_group_share` limits how many it removes."""
     return partitions - max(1, int(partitions * disruption.max_group_share))
 
 
