@@ -128,7 +128,7 @@ class Steps:
         self._ended(transition, transition.answered(peer, message))
 
     def left(self, peer: Peer) -> None:
-        """Stop waiting for a slice that has left. A view change resumed after a crash may include such slices."""
+        """Stop waiting for a process that has left. A view change resumed after a crash may still include one."""
         transition = self._shared.transition
         if transition is not None:
             transition.now_ms = self._shared.now_ms

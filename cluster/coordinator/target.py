@@ -56,7 +56,7 @@ def slots_of(view: View) -> Slots:
 
 
 def target_of(view: View) -> Target:
-    """Return the target that keeps all slices of the view. After an abort its copies may differ in size."""
+    """Return the scaling target that keeps all processes of the view. After an abort, replica sets may be unequal."""
     grid: Grid = []
     unplaced = set(view.matchers)
     for copy in (*(view.copies[index] for index in view.serving), *view.copies):

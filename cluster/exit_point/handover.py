@@ -73,7 +73,7 @@ class Publisher:
     follower: int | None = None
     """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
-    """The last sequence number that the matched output files cover, or -1 if unknown. Later ones matched nothing."""
+    """The last sequence number that the matched output covers, or -1. Later ones up to `released` had no match."""
     refused: array[int] = field(default_factory=lambda: array("Q"))
     """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1

@@ -1,4 +1,4 @@
-"""Messages about defined conditions, which the coordinator stores and connection points run."""
+"""Messages about conditions: named rules that the coordinator stores and the connection points run."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     filter: str = ""
     rule: str = ""
     of: tuple[str, ...] = ()
-    """The conditions whose results are its input. Empty if its input is readings."""
+    """The names of the conditions whose results this condition consumes. Empty if it consumes readings."""
     kind: ConditionKind = "defined"
     user: str = ""
-    """The user who defined it. Empty for an operator, the configuration, or a cluster without users."""
+    """The user who defined the condition. Empty for an operator, the configuration, or a cluster without users."""
     role: str = ""
-    """The role of a token or directory user, who is not listed in the users file."""
+    """The defining user's role, if that user logged in by token or directory and is not in the users file."""
     receives: str = "all"
     """The user's receive permission (`Permission.receives`), which limits the condition's input."""
     generation: int = 0
-    """A number unique among all definitions. It changes whenever the condition's state is discarded."""
+    """A version number unique among all conditions. It changes whenever this condition's state is discarded."""
     restarted: bool = False
-    """Whether an earlier generation has run, in which case the first result is `restarted`."""
+    """Whether an earlier version of this condition has run. If so, its first result is a `restarted` notice."""
     state: ConditionState = "starting"
     reason: str = ""
     """Why the condition is paused or has failed."""
@@ -45,15 +45,15 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Definitions(Message, frozen=True, array_like=True, tag=110, gc=False):
-    """Coordinator to connection points: all conditions. Sent before Serve and on each change, once any has existed."""
+    """Coordinator to connection points: the list of all conditions, sent before accepting clients and on changes."""
 
     version: int
-    """Increases with each change, and is at least as high as every generation."""
+    """The version of the condition list. It increases with each change, and no `Definition.generation` exceeds it."""
     definitions: list[Definition]
 
 
 class DefinitionsInForce(Message, frozen=True, array_like=True, tag=111, gc=False):
-    """Connection point to coordinator: results of conditions missing from this version are no longer retained."""
+    """Connection point to coordinator: this condition list is applied, and removed conditions' results are deleted."""
 
     version: int
 
@@ -65,12 +65,12 @@ class StartCondition(Message, frozen=True, array_like=True, tag=112, gc=False):
 
 
 class ConditionReport(Message, frozen=True, array_like=True, tag=113, gc=False):
-    """Connection point to coordinator: a condition's state has changed. Repeated until Definitions reflects it."""
+    """Connection point to coordinator: a condition's state has changed. Repeated until the condition list shows it."""
 
     name: str
     generation: int
     outcome: Literal["running", "failed", "lost"]
-    """`running`: its subscription is active. `lost`: its state is gone, so it needs a new generation."""
+    """`running`: the condition's subscription is active. `lost`: its state is gone, so it must start afresh."""
     reason: str = ""
 
 
@@ -80,13 +80,13 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
     number: int
     """The request id, echoed in the reply. 0 requests no reply."""
     action: Literal["define", "replace", "remove", "list", "renew"]
-    """`renew` extends a shared rule's lease, and recreates the rule if the full definition is given."""
+    """`renew` keeps a rule shared by subscribers from expiring, and recreates it if the full definition is given."""
     definition: Definition
-    """Its user and role identify the requester. Besides those, `remove` needs only the name and `list` nothing."""
+    """The condition to act on, with the requester's user and role. For `remove`, only its name is needed."""
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
-    """Coordinator to connection point: a ConditionRequest has taken effect everywhere, or was refused."""
+    """Coordinator to connection point: a client's request about conditions has taken effect, or was refused."""
 
     number: int
     definitions: list[Definition]

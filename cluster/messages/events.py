@@ -1,4 +1,4 @@
-"""Events: the inputs that a shell passes to its state machine."""
+"""Events: the inputs that the I/O code of a broker process (its shell) passes to the process's state machine."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ class Received(NamedTuple):
 
 
 class LaneUp(NamedTuple):
-    """The lane to `peer` is connected. Messages sent while it was down were buffered."""
+    """The link (lane) to the process `peer` is connected. Messages sent while it was down were buffered."""
 
     peer: Peer
 
 
 class LaneDown(NamedTuple):
-    """The lane to `peer` is disconnected. Outgoing messages are buffered until it reconnects."""
+    """The link (lane) to the process `peer` is disconnected. Outgoing messages are buffered until it reconnects."""
 
     peer: Peer
 
 
 class ClientConnected(NamedTuple):
     connection: int
-    """The shell's id for the connection, which is never reused."""
+    """The I/O layer's id for the client connection, which is never reused."""
     address: str = ""
     certificate_name: str = ""
     protocol: str = ""
@@ -41,14 +41,14 @@ class HandshakeFailed(NamedTuple):
 
 
 class FilterParsed(NamedTuple):
-    """The reply to ParseFilter, with the task's return value, or None if the task could not run."""
+    """A filter-parsing task (see ParseFilter) has ended. `result` is its return value, or None if it could not run."""
 
     user: str
     result: Any
 
 
 class Authenticated(NamedTuple):
-    """The reply to Authenticate. `cluster/users/gate.py` defines the result type for each kind of check."""
+    """A check of a client's credentials has finished. `cluster/users/gate.py` defines each check's result type."""
 
     connection: int
     result: Any
@@ -73,7 +73,7 @@ class ClientClosed(NamedTuple):
 
 
 class ClientFull(NamedTuple):
-    """A client's write buffer is full. The state machine should stop writing to it until ClientFree."""
+    """A client's write buffer is full. The state machine should stop writing to it until the ClientFree event."""
 
     connection: int
 
@@ -94,15 +94,15 @@ class Drained(NamedTuple):
     """No more input is pending, so the state machine should flush its batches."""
 
     rested: bool = True
-    """Whether the pause requested by `Again(rest=True)` has elapsed."""
+    """Whether the pause that the state machine requested between steps of background work has elapsed."""
 
 
 class Flushed(NamedTuple):
-    """The reply to Flush: every peer has handled all messages sent before it."""
+    """Confirms the Flush instruction: every peer process has handled all messages sent before it."""
 
 
 class Died(NamedTuple):
-    """The supervisor saw a slice's process exit. `reason` is human-readable."""
+    """The supervisor saw a broker process exit. `reason` is human-readable."""
 
     peer: Peer
     incarnation: int
@@ -110,7 +110,7 @@ class Died(NamedTuple):
 
 
 class JournalRestored(NamedTuple):
-    """A connection point's first event if an earlier incarnation left state on disk."""
+    """A connection point's first event, with the state that the previous process in its slot left on disk."""
 
     memory: Any
     """The restored state: a `Recovered` from `connection_point/journal.py`."""
@@ -118,19 +118,19 @@ class JournalRestored(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """All Store or AppendOutput instructions numbered up to `upto` are on disk. `upto` only increases."""
+    """All requested writes (Store or AppendOutput) numbered up to `upto` are on disk. `upto` only increases."""
 
     upto: int
 
 
 class DiskFull(NamedTuple):
-    """A Store or Persist started waiting for disk space (True), or completed after waiting (False)."""
+    """A database write started waiting for disk space (True), or completed after waiting (False)."""
 
     is_full: bool
 
 
 class NotStored(NamedTuple):
-    """The AppendOutput with this number failed because the disk is full. Later ones may succeed."""
+    """The write to the matched output with this number failed because the disk is full. Later ones may succeed."""
 
     number: int
     rows: int
@@ -144,7 +144,7 @@ class OutputMarks(NamedTuple):
     """
 
     marks: Any
-    """A `WrittenMarks` object, which the exit point now owns and may modify."""
+    """Each publisher's last written sequence number, as a `WrittenMarks` that the exit point may modify."""
 
 
 class OutputState(NamedTuple):
@@ -157,15 +157,15 @@ class OutputState(NamedTuple):
     """Writes that failed because the disk was full."""
     full: bool
     pending: int
-    """Rows not yet committed."""
+    """Rows of the matched output that are not yet committed to a segment file."""
 
 
 class OutputSealed(NamedTuple):
-    """The reply to SealOutput: all of this exit point's rows are in committed segments."""
+    """Confirms the SealOutput instruction: all of this exit point's output rows are in committed segment files."""
 
 
 class SpawnFailed(NamedTuple):
-    """A slice's process could not be started. `reason` is human-readable."""
+    """A broker process could not be started. `reason` is human-readable."""
 
     peer: Peer
     incarnation: int

@@ -16,11 +16,11 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     data: bytes
     ended: bool = False
     identity: tuple[str, str] | None = None
-    """The address and certificate name, as in ClientConnected. Only the message that opens a connection has them."""
+    """The client's address and certificate name. Only the first message of a forwarded connection has them."""
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
-    """Frames to forward to the client of a FromClient stream. `ended` closes the connection."""
+    """Frames for a client that another connection point proxies, to be passed on. `ended` closes the connection."""
 
     client: int
     data: bytes

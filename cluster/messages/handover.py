@@ -17,11 +17,11 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     frozen: bool
     """Whether the sender has stopped accepting notifications for the session."""
     after: int
-    """The position after which the receiver numbers new notifications."""
+    """The position in the session's notification queue after which the receiver numbers new notifications."""
     subscriptions: list[tuple[int, str, str, bytes]]
     """(number, filter, policy, normal form) of each subscription."""
     context: dict[str, bool | int | float | str] = {}
-    """The values of the `$names` in the subscriptions."""
+    """The client's context: the values of the `$name` variables in its subscriptions' filters."""
 
 
 class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
@@ -30,7 +30,7 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     handover: int
     client_id: str
     state: bytes
-    """With `deliveries`, in the on-disk format."""
+    """The session's saved state. Like `deliveries`, it is in the on-disk format."""
     deliveries: bytes
     entries: bytes
     """Unacknowledged notifications, encoded as (position, on-disk entry)."""
@@ -41,7 +41,7 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):
-    """The receiver's reply to BringSession or HandSession."""
+    """The receiving connection point's reply to either step of a durable session's migration."""
 
     handover: int
     client_id: str
@@ -64,7 +64,7 @@ class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
 
 
 class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
-    """A migrating client's rule state, sent from the session with key `former` to the session `successor`."""
+    """The state of a migrating client's rules, sent from its old session `former` to its new session `successor`."""
 
     former: int
     successor: int
@@ -74,7 +74,7 @@ class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content
 
 
 class FoldsTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=31, gc=False):
-    """The reply to HandFolds, also sent if no session expects the state."""
+    """Confirms receipt of a migrating client's rule state (HandFolds), even if no session expects it."""
 
     former: int
 

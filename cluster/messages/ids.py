@@ -1,4 +1,4 @@
-"""Layer names, and the numbering of slices, clients and subscriptions.
+"""Layer names, and the numbering of broker processes, clients and subscriptions.
 
 A client key is `connection point slot << 32 | session`, and fits in 43 bits because slots are below 2048. A
 subscription id is `client key << 20 | the client's subscription number`, and fits in 63 bits.
@@ -19,7 +19,7 @@ SESSION_BITS = 32
 """Bits of a client key that hold the session number. The connection point's slot is in the higher bits."""
 SESSION_MASK = (1 << SESSION_BITS) - 1
 NUMBER_BITS = 40
-"""Bits available to one incarnation for numbering its changes, tokens and queries. See `first_number`."""
+"""Bits available to one process, until it restarts, for numbering subscription changes, deliveries and queries."""
 
 CONNECTION_POINT = "connection_point"
 ACCESS_POINT = "access_point"
@@ -27,12 +27,12 @@ MATCHER = "matcher"
 EXIT_POINT = "exit_point"
 COORDINATOR = "coordinator"
 OPERATOR = "operator"
-"""The pseudo-layer of administrative callers, which are not part of the view."""
+"""The layer name used for administrative callers, which are not cluster members."""
 DATA_LAYERS = (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT)
 
 
 class Peer(NamedTuple):
-    """The address of a slice: its layer and slot, regardless of which incarnation currently runs there."""
+    """The address of a broker process (slice): its layer and slot number. It stays the same across restarts."""
 
     layer: str
     slot: int
@@ -45,7 +45,7 @@ COORDINATOR_PEER = Peer(COORDINATOR, 0)
 
 
 def first_number(incarnation: int) -> int:
-    """Return an incarnation's first id number, which exceeds all numbers used by earlier incarnations of its slot."""
+    """Return the first id that a process may issue. It exceeds all ids issued by earlier processes in its slot."""
     return incarnation << NUMBER_BITS
 
 

@@ -1,4 +1,4 @@
-"""Instructions: the outputs of a state machine, which its shell executes in order."""
+"""Instructions: the outputs of a state machine, which the I/O code around it (its shell) executes in order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Broadcast(NamedTuple):
 
 
 class Connect(NamedTuple):
-    """Maintain a lane to this member, and close any lane to an older incarnation of its slot."""
+    """Maintain a link (lane) to this process, and close any link to an earlier process in the same slot."""
 
     member: Member
 
@@ -83,24 +83,24 @@ class RestAccepting(NamedTuple):
 
 
 class Again(NamedTuple):
-    """Send another Drained event after pending events, because the state machine has unfinished work."""
+    """Call the state machine again, with a Drained event, after pending events, because it has unfinished work."""
 
     rest: bool = False
-    """Whether to first pause for as long as this turn took, which limits long work to half a core."""
+    """Whether to first pause for as long as the last call took, which limits background work to half a core."""
 
 
 class Disconnect(NamedTuple):
-    """Close the lane to this incarnation, discard its buffered messages, and reply with LaneDown."""
+    """Close the link (lane) to this process, discard its buffered messages, and report a LaneDown event."""
 
     member: Member
 
 
 class Flush(NamedTuple):
-    """Reply with Flushed once every peer has handled all messages sent to it so far."""
+    """Report a Flushed event once every peer process has handled all messages sent to it so far."""
 
 
 class Spawn(NamedTuple):
-    """Start a process for this slice. The process sends Join when it is ready."""
+    """Start a broker process in this layer and slot. It sends the Join message when it is ready."""
 
     peer: Peer
     incarnation: int
@@ -112,14 +112,14 @@ class Spawn(NamedTuple):
 
 
 class Stop(NamedTuple):
-    """Stop this slice's process, if it is running."""
+    """Stop this broker process, if it is running."""
 
     peer: Peer
     incarnation: int
 
 
 class Kill(NamedTuple):
-    """Kill the process of an unresponsive slice, which may already be dead."""
+    """Kill an unresponsive broker process, which may already be dead."""
 
     peer: Peer
     incarnation: int
@@ -133,11 +133,11 @@ class Persist(NamedTuple):
     memory: bytes
     """The serialised state, which replaces the previous one."""
     entry: tuple[int, bytes] | None
-    """(number, document) of an operation to write to the history, or None."""
+    """(number, JSON document) of a scaling operation to write to the history, or None."""
 
 
 class Store(NamedTuple):
-    """Atomically apply `writes` to the connection point's database, in order of `number`, and reply with Stored.
+    """Apply `writes` atomically to the connection point's database, in `number` order, then report a Stored event.
 
     `connection_point/journal.py` defines the write operations.
     """
@@ -150,10 +150,10 @@ class AppendOutput(NamedTuple):
     """Append rows to the matched output's log before executing later instructions, so they survive a process crash."""
 
     number: int
-    """Increases by one per append. If the disk is full, nothing is written and NotStored reports this number."""
+    """The write's serial number. If the disk is full, nothing is written and a NotStored event reports it."""
     matched: Matched
     sync: bool
-    """Whether to sync the rows to disk soon and then reply with Stored."""
+    """Whether to sync the rows to disk soon, and confirm that with a Stored event."""
 
 
 class NameOutputClients(NamedTuple):
@@ -164,11 +164,11 @@ class NameOutputClients(NamedTuple):
 
 
 class ReadOutput(NamedTuple):
-    """Sync this exit point's output log to disk, then reply with OutputMarks."""
+    """Sync this exit point's output log, then report each publisher's last written sequence number (OutputMarks)."""
 
 
 class SealOutput(NamedTuple):
-    """Commit all of this exit point's rows to segments, and reply with OutputSealed. No writes may follow."""
+    """Commit all this exit point's output rows to segment files, then report OutputSealed. No writes may follow."""
 
 
 class AdoptOutput(NamedTuple):

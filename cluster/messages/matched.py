@@ -1,4 +1,4 @@
-"""The record that an exit point writes to the matched output for each released batch."""
+"""The record that an exit point writes to the matched output for each batch of publications that it delivers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class MatcherHits(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One matcher's matches in a batch, in the columns of the Result message."""
+    """One matcher's matches for a batch, as packed arrays with the same meaning as in the Result message."""
 
     matched: bytes
     notifications: bytes
@@ -25,16 +25,16 @@ class MatchedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first_sequence: int
     count: int
     skipped: int
-    """The number of leading publications that were released earlier and have no rows in this record."""
+    """The number of leading publications that are duplicates, and so have no rows in this record."""
     time_us: int
     published_us: int
     since: int = 0
-    """The publications from this sequence number up to this run matched nothing and have no record. 0 if unknown."""
+    """Publications from this sequence number until `first_sequence` had no match, so no record. 0 if unknown."""
     settled: int = 0
 
 
 class Matched(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The released publications of one batch, in release order. `rows` is their number, at least 1."""
+    """One batch's publications and their matches, in delivery order. `rows` counts those to store, at least 1."""
 
     epoch: int
     rows: int

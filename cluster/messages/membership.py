@@ -9,7 +9,7 @@ from cluster.messages.ids import Peer
 
 
 class Join(Message, frozen=True, array_like=True, tag=20, gc=False):
-    """A slice's first message to the coordinator, with the host and port at which other slices can connect to it."""
+    """A broker process's first message to the coordinator, with the host and port at which its peers can connect."""
 
     incarnation: int
     host: str
@@ -24,7 +24,7 @@ class Join(Message, frozen=True, array_like=True, tag=20, gc=False):
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A slice in the view, with its current incarnation and listening address."""
+    """A broker process in the cluster view, with its incarnation (start number) and listening address."""
 
     layer: str
     slot: int
@@ -38,32 +38,32 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Install(Message, frozen=True, array_like=True, tag=21, gc=False):
-    """Coordinator to all slices: serve this view."""
+    """Coordinator to all broker processes: adopt this cluster view (the members, and who owns which subscriptions)."""
 
     epoch: int
     members: list[Member]
     owners: bytes
-    """uint16 per matcher copy and key group: the slot of the matcher that owns the group."""
+    """The slot of the matcher that owns each key group (hash bucket), as uint16, for each replica set in turn."""
 
 
 class Installed(Message, frozen=True, array_like=True, tag=22, gc=False):
-    """Slice to coordinator: all lanes of this epoch are connected, and the slice is serving."""
+    """Broker process to coordinator: it has adopted cluster view `epoch`, and is connected to its peers."""
 
     epoch: int
 
 
 class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
-    """Coordinator to connection points: all slices are serving this epoch, so start accepting clients."""
+    """Coordinator to connection points: all processes have adopted cluster view `epoch`, so accept clients."""
 
     epoch: int
 
 
 class Left(Message, frozen=True, array_like=True, tag=60, gc=False):
-    """Removed slice to coordinator: all its messages are delivered, so it can be stopped."""
+    """Removed broker process to coordinator: all its messages are delivered, so it can be stopped."""
 
 
 class Gone(Message, frozen=True, array_like=True, tag=61, gc=False):
-    """Coordinator to all slices: this process has exited, so close the lane to it."""
+    """Coordinator to all broker processes: this process has exited, so close the link to it."""
 
     member: Member
 
@@ -73,11 +73,11 @@ class MoveClients(Message, frozen=True, array_like=True, tag=62, gc=False):
 
     addresses: list[str]
     number: int
-    """The request id, echoed in replies. Serve cancels the request, so replies to an older one can arrive late."""
+    """The request id, echoed in replies, so that late replies to a cancelled migration request can be ignored."""
 
 
 class Emptied(Message, frozen=True, array_like=True, tag=63, gc=False):
-    """Connection point to coordinator, after MoveClients: no clients remain."""
+    """Connection point to coordinator: all its clients have migrated away, as the request `number` asked."""
 
     number: int
 
@@ -89,7 +89,7 @@ class ClientsMoved(Message, frozen=True, array_like=True, tag=66, gc=False):
 
 
 class Drain(Message, frozen=True, array_like=True, tag=30, gc=False):
-    """Coordinator to connection points: the cluster is shutting down, so send Bye to all clients."""
+    """Coordinator to connection points: the cluster is shutting down, so disconnect all clients with a Bye frame."""
 
 
 MembershipMessage = Join | Install | Installed | Serve | Left | Gone | MoveClients | Emptied | ClientsMoved | Drain

@@ -60,7 +60,7 @@ class ListUsage(Message, frozen=True, array_like=True, tag=127, gc=False):
 
 
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
-    """Connection point to coordinator: the JSON reply to Explain, ListClients or ListUsage."""
+    """Connection point to coordinator: the JSON reply to an operator's `why`, `clients` or `usage` query."""
 
     question: int
     document: bytes

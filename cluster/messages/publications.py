@@ -24,7 +24,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first_sequence: int
     count: int
     time_us: int
-    """When the connection point accepted the run, in Unix microseconds."""
+    """When the connection point accepted these publications, in Unix microseconds."""
     stored: bool = False
     """Whether the acknowledgement waits until the matching publications are on disk in the matched output."""
     published_us: int = 0
@@ -53,20 +53,20 @@ class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc
     epoch: int
     expect: list[int]
     sequence: int
-    """Sequence number of the first publication, without gaps per access point incarnation."""
+    """The number of the batch's first publication. Each access point process numbers publications without gaps."""
     runs: list[Run]
     exit_points: list[int]
-    """For each run, the slot of the exit point that merges its results."""
+    """For each entry of `runs` (one publisher's publications), the slot of the exit point that gets its results."""
     exit_sequences: list[int]
-    """For each run, its first sequence number in the gapless stream from this access point to that exit point."""
+    """For each entry of `runs`, its first number in the gapless sequence from this access point to its exit point."""
     lengths: bytes
     payload: bytes
     copy: int = 0
-    """The copy of the matcher layer that handles the batch, as an index into `View.copies`."""
+    """The matcher replica set (copy) that handles the batch, as an index into `View.copies`."""
 
 
 class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, gc=False):
-    """Matcher to exit point: the matches for those runs of a batch that are assigned to this exit point.
+    """Matcher to exit point: the matches for those publications of a batch that this exit point is responsible for.
 
     It is sent even without matches, because it advances the matcher's watermark for the access point.
     """
@@ -75,25 +75,25 @@ class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, g
     expect: list[int]
     access_point: int
     sequence: int
-    """The exit sequence number of the first publication. The runs continue from it without gaps."""
+    """The first publication's number in the gapless sequence from its access point to this exit point."""
     runs: list[Run]
     rejected: list[tuple[int, str]]
     """(index, reason) of malformed publications. All matchers report the same ones."""
     matched: bytes
-    """Ascending uint32 indices of the publications with matches, counted across the runs.
+    """The ascending uint32 positions, within this message's publications, of those that matched.
 
     With `output.all`, one designated matcher lists every well-formed publication.
     """
     notifications: bytes
-    """uint32 per listed publication: the number of clients that receive it."""
+    """uint32 per publication in `matched`: the number of clients that receive it."""
     clients: bytes
     """uint64 client key per notification, ascending within a publication."""
     matches: bytes
-    """uint32 per notification: the count of its entries in `numbers`."""
+    """uint32 per notification: how many of the client's subscriptions matched. `numbers` lists them."""
     numbers: bytes
     """uint32 per match: the client's subscription number."""
     lengths: bytes
-    """uint32 per listed publication: its size in `payload`."""
+    """uint32 per publication in `matched`: its size in `payload`."""
     payload: bytes
     members: dict[int, GroupMember] | None = None
     """The shared subscriptions among the matches, or None."""
@@ -103,7 +103,7 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     """Exit point to connection point: notifications for its clients, sorted by client and then by delivery order."""
 
     runs: list[tuple[str, int, int, int]]
-    """(publisher, instance, time_us, token) of each run. Delivered returns the token."""
+    """(publisher, instance, time_us, delivery id) of each run of consecutive publications. The reply echoes the id."""
     run: bytes
     """uint32 per publication: an index into `runs`. Some publications may be only for other connection points."""
     sequence: bytes
@@ -118,15 +118,15 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     publication: bytes
     """uint32 per notification: the index of its publication."""
     matches: bytes
-    """uint32 per notification: the count of its entries in `numbers`."""
+    """uint32 per notification: how many of the client's subscriptions matched. `numbers` lists them."""
     numbers: bytes
     """uint32 per match: the client's subscription number."""
     can_wait: bool = False
-    """Whether all runs have `can_wait`, so that Delivered may be delayed until the next tick."""
+    """Whether no publisher is waiting for these acknowledgements, so that the reply may wait for the next tick."""
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):
-    """Connection point to exit point: all notifications of these runs are queued, or dropped by a queue policy."""
+    """Connection point to exit point: the notifications with these delivery ids are queued, or dropped by a policy."""
 
     tokens: list[int]
 
@@ -139,7 +139,7 @@ class Acknowledge(Message, frozen=True, array_like=True, tag=6, gc=False):
     outcomes: list[tuple[int, int, int]]
     """Per acknowledgement: the numbers of matched, malformed and duplicate publications."""
     since: int
-    """The epoch of the exit point's last Recover, or of its first view.
+    """The view number (epoch) at the exit point's start or last crash recovery, to detect stale acknowledgements.
 
     A connection point ignores acknowledgements older than its own last Recover, because it retransmits those
     publications. Otherwise a client could subscribe after an acknowledgement and still receive the publication.
@@ -152,7 +152,7 @@ class NameClients(Message, frozen=True, array_like=True, tag=11, gc=False):
     names: list[tuple[int, str]]
     """(client key, client id) pairs."""
     ended: list[int]
-    """Clients whose sessions have ended. Rows for them may still be in flight."""
+    """Keys of the clients whose sessions have ended. Output rows for them may still be in flight."""
 
 
 PublicationMessage = Publications | Batch | Result | Deliver | Delivered | Acknowledge | NameClients

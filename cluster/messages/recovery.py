@@ -1,4 +1,4 @@
-"""Messages for recovering from a failed process, which a new incarnation or a matcher copy replaces.
+"""Messages for recovering from a failed process, which a new process or a matcher's replica replaces.
 
 All messages in flight between the layers are discarded, and the connection points retransmit. To do so, they keep
 unacknowledged publications, their sessions' subscriptions, and each publisher's last delivered sequence number for
@@ -18,17 +18,17 @@ from cluster.messages.membership import Member
 
 
 class Recover(Message, frozen=True, array_like=True, tag=70, gc=False):
-    """Coordinator to all slices: discard all in-flight state of earlier epochs, and serve this view."""
+    """Coordinator to all broker processes, after a crash: discard all in-flight state, and adopt this cluster view."""
 
     epoch: int
     members: list[Member]
     owners: bytes
     replaced: list[tuple[str, int]]
-    """(layer, slot) of the failed slices. Each has a new process, except matchers that a failover removed."""
+    """(layer, slot) of the failed processes. Each has a replacement, except matchers whose replica took over."""
 
 
 class Rebuild(Message, frozen=True, array_like=True, tag=71, gc=False):
-    """Coordinator to connection points and exit points, once all slices serve the recovered epoch.
+    """Coordinator to connection points and exit points: all processes have reconnected, so restore the lost state.
 
     Connection points resend the subscriptions that the `replaced` matchers lost. Exit points that write a matched
     output look up which publications it already contains.
@@ -39,15 +39,15 @@ class Rebuild(Message, frozen=True, array_like=True, tag=71, gc=False):
 
 
 class Rebuilt(Message, frozen=True, array_like=True, tag=72, gc=False):
-    """The reply to Rebuild: the matchers have the sender's subscriptions again, or the exit point has read its
-    output.
+    """Reply to the Rebuild message after a crash: the matchers have the sending connection point's subscriptions again,
+    or the sending exit point has read its matched output.
     """
 
     epoch: int
 
 
 class Renew(Message, frozen=True, array_like=True, tag=73, gc=False):
-    """Connection point to access point, after Recover: ignore earlier messages on this lane, which will be resent."""
+    """Connection point to access point, after a crash recovery: ignore its earlier messages, which it will resend."""
 
     epoch: int
 

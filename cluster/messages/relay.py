@@ -12,14 +12,14 @@ Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
-    """A segment that an access point forwards from the connection point in slot `sender` to the one in `receiver`."""
+    """A piece (segment) of a message between two connection points, which an access point forwards."""
 
     sender: int
     sender_incarnation: int
     receiver: int
     receiver_incarnation: int
     is_bulk: bool
-    """Which of the two streams the segment belongs to."""
+    """Whether the segment is in the stream for bulk data, rather than the one for other messages."""
     acknowledged: int
     """The number of segments that the sender has received in the opposite direction."""
     number: int

@@ -28,7 +28,7 @@ class SessionTaken(Message, frozen=True, array_like=True, tag=27, gc=False):
 
     client: int
     same_instance: bool
-    """Whether the same client instance logged in. The Bye code is then `moved`, otherwise `taken_over`."""
+    """Whether the same client instance logged in. The disconnect code is then `moved`, otherwise `taken_over`."""
 
 
 class DurableHomes(Message, frozen=True, array_like=True, tag=80, gc=False):
@@ -36,7 +36,7 @@ class DurableHomes(Message, frozen=True, array_like=True, tag=80, gc=False):
 
     client_ids: list[str]
     asked: list[str]
-    """Clients with a pending FindHome, for which the connection point may be about to create a session."""
+    """Clients whose session this connection point is looking up, and for which it may be about to create one."""
 
 
 class FindHome(Message, frozen=True, array_like=True, tag=81, gc=False):
@@ -48,7 +48,7 @@ class FindHome(Message, frozen=True, array_like=True, tag=81, gc=False):
 
 
 class HomeFound(Message, frozen=True, array_like=True, tag=82, gc=False):
-    """The coordinator's reply to FindHome."""
+    """Coordinator to connection point: which connection point stores (is the home of) a client's durable session."""
 
     client_id: str
     connection: int
@@ -59,7 +59,7 @@ class HomeFound(Message, frozen=True, array_like=True, tag=82, gc=False):
 
 
 class DurableMoved(Message, frozen=True, array_like=True, tag=84, gc=False):
-    """Connection point to coordinator: a durable session migrated here. The reply is HomeFound with connection -1."""
+    """Connection point to coordinator: a durable session migrated here. A HomeFound message confirms it."""
 
     client_id: str
 

@@ -19,7 +19,7 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A 64-bit hash of the client id."""
     is_connected: bool
     result_filter: str = ""
-    """The client's own filter if it can match condition results, otherwise ""."""
+    """The member's own filter if it can match results published by conditions (named rules), otherwise ""."""
     result_grant: tuple[str, bytes] | None = None
     """With a `result_filter`, the condition results that the client may receive (`Permission.result_grant`)."""
 
@@ -36,7 +36,7 @@ class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defa
 
     @property
     def size(self) -> int:
-        """The size of the normal form in bytes, as a measure of the matcher's work."""
+        """The size of the encoded filter in bytes, as a measure of the matcher's work."""
         return len(self.normal_form or b"")
 
 
@@ -55,18 +55,18 @@ class ApplyChanges(Message, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class Applied(Message, frozen=True, array_like=True, tag=9, gc=False):
-    """Matcher to access point: the changes in this matcher's key groups apply to all later batches."""
+    """Matcher to access point: these subscription changes are applied, and hold for all later publications."""
 
     connection_point: int
     changes: list[int]
 
 
 class Changed(Message, frozen=True, array_like=True, tag=10, gc=False):
-    """Access point to connection point: every owning matcher has applied these changes."""
+    """Access point to connection point: every owning matcher has applied these subscription changes."""
 
     changes: list[int]
     since: int
-    """The epoch of the access point's last Recover, or of its first view.
+    """The view number (epoch) at the access point's start or last crash recovery, to detect stale confirmations.
 
     A later Recover invalidates this message: a confirming matcher may have failed, so the changes are resent.
     """

@@ -1,4 +1,4 @@
-"""The messages of a view change. `cluster/coordinator/transition.py` has the protocol's rules.
+"""The messages that change the cluster's membership view. `cluster/coordinator/transition.py` has the rules.
 
 The coordinator drives these steps, and the replies are on the right:
 
@@ -25,7 +25,7 @@ from cluster.messages.subscriptions import SubscriptionChange
 
 
 class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
-    """Coordinator to all slices of both views: connect to this next view. A new slice receives Install first."""
+    """Coordinator to all old and new members: connect to the processes of this proposed cluster view."""
 
     epoch: int
     members: list[Member]
@@ -33,7 +33,7 @@ class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
 
 
 class Prepared(Message, frozen=True, array_like=True, tag=41, gc=False):
-    """Slice to coordinator: all lanes of the next view are connected."""
+    """Broker process to coordinator: it is connected to all its peers in the proposed cluster view."""
 
     epoch: int
 
@@ -43,46 +43,46 @@ class Begin(Message, frozen=True, array_like=True, tag=42, gc=False):
 
     epoch: int
     park: bool
-    """For `stop_swap`: access points buffer subscription changes until Retire, and publications from Switch on."""
+    """Whether access points buffer subscription changes and new-view publications until the view change ends."""
 
 
 class Mark(Message, frozen=True, array_like=True, tag=43, gc=False):
-    """Access point to all matchers, in band: later subscription changes go to their owners in both views."""
+    """Access point to all matchers, in band: later subscription changes go to both their old and their new owner."""
 
     epoch: int
 
 
 class GroupCopy(Message, frozen=True, array_like=True, tag=44, gc=False):
-    """Old matcher to new owner: subscriptions of the moving key groups, including changes received before Mark."""
+    """Matcher to matcher: subscriptions that move to the receiver, or changes made to them during the move."""
 
     epoch: int
     entries: list[SubscriptionChange]
-    """The latest change of each subscription. An entry without a normal form is a removal."""
+    """The latest change of each subscription. An entry without a filter (`normal_form`) is a removal."""
 
 
 class GroupsTaken(Message, frozen=True, array_like=True, tag=45, gc=False):
-    """New owner to old matcher: this many more entries are indexed, which grants credit to send as many again."""
+    """Receiving matcher to sending one: this many more subscriptions are indexed, so as many again may be sent."""
 
     epoch: int
     entries: int
 
 
 class GroupsEnd(Message, frozen=True, array_like=True, tag=46, gc=False):
-    """Old matcher to new owner: the copy is complete. Includes a count and a checksum per key group for
-    verification.
+    """Sending matcher to receiving one: all moving subscriptions are sent. Includes a count and a checksum per key
+    group for verification.
     """
 
     epoch: int
     groups: bytes
     """uint16 per key group: its number."""
     counts: bytes
-    """uint32 per key group: its number of entries."""
+    """uint32 per key group: the number of subscription entries sent."""
     digests: bytes
-    """uint64 per key group: the XOR of its entries' digests."""
+    """uint64 per key group: a checksum of the subscription entries sent (the XOR of their digests)."""
 
 
 class Ready(Message, frozen=True, array_like=True, tag=47, gc=False):
-    """Matcher or exit point to coordinator: all incoming state has arrived, and all outgoing state is sent.
+    """Matcher or exit point to coordinator: its state transfer is complete, so the new cluster view can be committed.
 
     `entries` and `bytes` count the subscriptions copied to this matcher.
     """
@@ -93,31 +93,31 @@ class Ready(Message, frozen=True, array_like=True, tag=47, gc=False):
 
 
 class Failed(Message, frozen=True, array_like=True, tag=48, gc=False):
-    """Slice to coordinator: the view change failed here and must be aborted. `reason` is human-readable."""
+    """Broker process to coordinator: the view change failed here and must be aborted. `reason` is human-readable."""
 
     epoch: int
     reason: str
 
 
 class Commit(Message, frozen=True, array_like=True, tag=49, gc=False):
-    """Coordinator to all slices of both views: switch to the next view. A slice that is done repeats EpochDone."""
+    """Coordinator to all old and new members: switch to the proposed cluster view. Safe to repeat."""
 
     epoch: int
 
 
 class Switch(Message, frozen=True, array_like=True, tag=50, gc=False):
-    """An in-band marker: later messages on this lane belong to the next epoch.
+    """An in-band marker: later messages on this link (lane) are routed by the next cluster view.
 
     Connection points send it to the access points of both views, and access points to the matchers of both views.
     """
 
     epoch: int
     ends: list[tuple[int, int]]
-    """From an access point: (exit point, sequence number after its last publication of the old epoch) pairs."""
+    """From an access point: for each exit point, (slot, number after the last publication sent under the old view)."""
 
 
 class StreamEnd(Message, frozen=True, array_like=True, tag=51, gc=False):
-    """Matcher to exit point: the results for this access point and epoch end just before `sequence`."""
+    """Matcher to exit point: this access point's results under cluster view `epoch` end just before `sequence`."""
 
     epoch: int
     access_point: int
@@ -125,32 +125,32 @@ class StreamEnd(Message, frozen=True, array_like=True, tag=51, gc=False):
 
 
 class EpochEnd(Message, frozen=True, array_like=True, tag=52, gc=False):
-    """Exit point to connection points: later messages belong to `epoch`. Acknowledged with EpochEnded."""
+    """Exit point to connection points: later messages belong to cluster view `epoch`. The reply is EpochEnded."""
 
     epoch: int
 
 
 class EpochEnded(Message, frozen=True, array_like=True, tag=53, gc=False):
-    """Connection point to exit point: all messages before the EpochEnd have been processed."""
+    """Connection point to exit point: all its messages sent under the old cluster view have been processed."""
 
     epoch: int
 
 
 class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An exit point's state for one publisher, as transferred in a view change. See `exit_point/handover.py`."""
+    """A publisher's deduplication state, as sent to its new exit point during scaling. See `exit_point/handover.py`."""
 
     publisher: str
     instance: int
     released: int
     pending: int
-    """The number of released runs that are not acknowledged yet."""
+    """The number of the publisher's runs (groups of publications) that are sent on but not yet acknowledged."""
     covered: int = -1
     refused: bytes = b""
     first: int = 1
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
-    """Old exit point to new one: the state of the publishers that move. `last` marks the end of the old epoch."""
+    """Old exit point to new one: the state of the publishers that move. `last` means that the handover is complete."""
 
     epoch: int
     states: list[PublisherState]
@@ -158,7 +158,7 @@ class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
 
 
 class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
-    """Old exit point to new one: the publisher's next `runs` pending runs are complete. See Acknowledge."""
+    """Old exit point to new one: a moved publisher's next `runs` groups of publications can be acknowledged."""
 
     epoch: int
     publisher: str
@@ -171,25 +171,25 @@ class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
 
 
 class EpochDone(Message, frozen=True, array_like=True, tag=56, gc=False):
-    """Slice to coordinator: all messages of the old epoch have been received and handled."""
+    """Broker process to coordinator: all messages sent under the old cluster view have been received and handled."""
 
     epoch: int
 
 
 class Retire(Message, frozen=True, array_like=True, tag=57, gc=False):
-    """Coordinator to all slices of both views: discard the old view. Slices that are not in the new view leave."""
+    """Coordinator to all old and new members: discard the old cluster view. Processes not in the new one leave."""
 
     epoch: int
 
 
 class Abort(Message, frozen=True, array_like=True, tag=58, gc=False):
-    """Coordinator to all slices of both views: the view change is cancelled, so discard the next view."""
+    """Coordinator to all old and new members: the membership change is cancelled, so discard the proposed view."""
 
     epoch: int
 
 
 class Settled(Message, frozen=True, array_like=True, tag=59, gc=False):
-    """Slice to coordinator: the reply to Retire or Abort."""
+    """Broker process to coordinator: it has finished the view change, by discarding the old or the aborted view."""
 
     epoch: int
 

@@ -6,12 +6,12 @@ from cluster.messages.base import Message
 
 
 class Users(Message, frozen=True, array_like=True, tag=95, gc=False):
-    """Coordinator to connection points, before Serve and on each change: the current users and roles."""
+    """Coordinator to connection points: the current users and roles, sent before accepting clients and on changes."""
 
     version: int
     """Increases with each change. 0 means that there are no users, and therefore no access control."""
     document: bytes
-    """Encoded by `cluster/users/document.py`. Empty for version 0."""
+    """The users and roles, encoded by `cluster/users/document.py`. Empty if there is no access control."""
 
 
 class UsersInForce(Message, frozen=True, array_like=True, tag=96, gc=False):

@@ -1,4 +1,4 @@
-"""Queries and replies between connection points about valid publications, which are retained with a time to live.
+"""Queries and replies between connection points about retained (valid) publications, which have a time to live.
 
 The field `query` is an id that the reply echoes. A query is repeated under a new id after a recovery or view change.
 """
@@ -20,10 +20,10 @@ class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     left_ms: int | None
     """The remaining lifetime. None means until it is withdrawn."""
     settled: bool
-    """Whether it and all its publisher's earlier publications are acknowledged, so that none is still in flight."""
+    """Whether this publication and its publisher's earlier ones are acknowledged, so that none is still in flight."""
     payload: bytes
     key: str = ""
-    """The replacing key, or "". Of two publications with the same key, the higher `version` wins."""
+    """The key under which it is retained, or "". Of two publications with the same key, the higher `version` wins."""
     version: int = 0
 
 
@@ -37,7 +37,7 @@ class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content
 
 
 class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=2, gc=False):
-    """The reply to FindValid: one page of matching retained publications, in order."""
+    """One page of the retained publications that match a FindValid query, in order."""
 
     query: int
     publications: list[ValidPublication]
@@ -45,7 +45,7 @@ class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """The cursor for the next page, unless `ended` is set."""
     ended: bool
     floor: int = 0
-    """The sender's keyed publications below this version have finished replacing all older ones."""
+    """Each keyed publication of the sender with a version below this has replaced the older ones with its key."""
 
 
 class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
@@ -58,11 +58,11 @@ class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
 
 class WithdrawnValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=4, gc=False):
-    """The reply to WithdrawValid: the sender no longer retains the publication, and will not retain it again."""
+    """Confirms a withdrawal: the sender no longer retains the publication, and will not retain it again."""
 
     query: int
     instances: list[int]
-    """The requested instances, or all that the sender knew."""
+    """The publisher instances whose publication was withdrawn: those requested, or all that the sender knew."""
 
 
 class TakeValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):
@@ -73,14 +73,14 @@ class TakeValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content
 
 
 class TakenValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=6, gc=False):
-    """The reply to TakeValid. `taken` is false if the receiver is also departing."""
+    """The reply to a request to take over retained publications. `taken` is false if the replier is also departing."""
 
     query: int
     taken: bool
 
 
 class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The publication currently retained under a replacing key. `payload` is empty unless it was requested."""
+    """The publication currently retained under a key. `payload` is empty unless it was requested."""
 
     version: int
     publisher: str
@@ -90,29 +90,29 @@ class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=15, gc=False):
-    """Request the retained publications that have these replacing keys, with or without their payloads."""
+    """Request the publications that are retained under these keys, with or without their payloads."""
 
     query: int
     keys: list[str]
     payloads: bool
     places: list[tuple[str, int, int]] = []
-    """Per key: the (publisher, instance, sequence) of the publication that claims it. Empty during a migration."""
+    """Per key: the (publisher, instance, sequence) of the publication to be retained under it. Empty in a migration."""
 
 
 class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=16, gc=False):
-    """The reply to FindKeys, listing the keys found. `version` is at least the highest version that the sender
-    knows.
+    """The retained publications found for the keys in a FindKeys query. `version` is at least the highest version of a
+    retained publication that the sender knows.
     """
 
     query: int
     version: int
     holders: list[tuple[str, KeyHolder]]
     contested: list[str] = []
-    """The keys that the sender is still claiming for a later publication from the same publisher."""
+    """The keys under which the sender is about to retain a later publication from the same publisher."""
 
 
 class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
-    """Delete the retained publications that have these replacing keys and a lower version."""
+    """Delete the publications retained under these keys, if their version is lower than that of the replacement."""
 
     query: int
     claims: list[tuple[str, int, str, int, int]]
@@ -120,7 +120,7 @@ class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
 
 
 class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):
-    """The reply to ReplaceValid. `higher` lists the keys that were not replaced because a newer version exists."""
+    """Confirms that retained publications were replaced, except under the keys in `higher`, which have newer ones."""
 
     query: int
     higher: list[tuple[str, KeyHolder]]

@@ -1,4 +1,4 @@
-"""All state machines of a cluster in one process, with queues as lanes. The caller schedules each delivery.
+"""All state machines of a cluster in one process, linked by queues (lanes). The caller schedules each delivery.
 
 `LocalCluster` delivers every message at once. The simulator delivers one at a time, in an order that it chooses. These
 lanes never lose messages; reconnection is the job of `wire/lane.py`, which has its own tests.
@@ -87,7 +87,7 @@ class CoordinatorDisk:
 
 
 class Assembly:
-    """The state machines of a cluster, by peer, and the lanes between them.
+    """The state machines of a whole cluster in one process, and the message queues (lanes) between them.
 
     A driver can inject latency or faults by replacing the hooks `starter`, `stopper`, `checker` and `instruct`.
     """
@@ -104,11 +104,11 @@ class Assembly:
         self.roles: dict[Peer, Role] = {}
         self.incarnations: dict[Peer, int] = {}
         self.lanes: dict[tuple[Peer, Peer], deque[Message]] = {}
-        """The messages in flight by (sender, receiver), oldest first. Empty lanes have no entry."""
+        """The messages in flight by (sender, receiver), oldest first. Empty queues have no entry."""
         self.serving: set[Peer] = set()
         """The connection points that accept clients."""
         self.touched: set[Peer] = set()
-        """The peers that have received an event or requested another round since their last `drain`."""
+        """The simulated processes that have had an event, or asked to be called again, since their last `drain`."""
         self._again: set[Peer] = set()
         self._flushing: set[Peer] = set()
         self._answers: deque[Status | Answer] = deque()  # replies to operators
@@ -130,14 +130,14 @@ class Assembly:
         self._perform_all(peer, handler.handle(event))
 
     def deliver(self, sender: Peer, receiver: Peer) -> Message:
-        """Deliver the oldest message of a lane to its receiver, and return the message."""
+        """Deliver the oldest message in flight from `sender` to `receiver`, and return it."""
         message = self.take(sender, receiver)
         self.feed(receiver, Received(sender, message))
         self.see_flushed(sender)
         return message
 
     def take(self, sender: Peer, receiver: Peer) -> Message:
-        """Remove and return the oldest message of a lane, without delivering it."""
+        """Remove and return the oldest message in flight from `sender` to `receiver`, without delivering it."""
         lane = self.lanes[sender, receiver]
         message = lane.popleft()
         if not lane:
@@ -145,13 +145,13 @@ class Assembly:
         return message
 
     def see_flushed(self, sender: Peer) -> None:
-        """Send Flushed to a peer that has requested Flush, once all its outgoing lanes are empty."""
+        """If a simulated process is waiting for its sent messages to be handled, notify it once none is in flight."""
         if sender in self._flushing and not any(lane[0] == sender for lane in self.lanes):
             self._flushing.discard(sender)
             self.feed(sender, Flushed())
 
     def drain(self, peer: Peer) -> None:
-        """End a peer's round by sending it Drained."""
+        """Signal to a simulated process that no more input is pending, so that it flushes its batches."""
         self._again.discard(peer)
         self.feed(peer, Drained())
         if peer not in self._again:
@@ -165,7 +165,7 @@ class Assembly:
         return [*waiting, *(peer for peer in writers if peer in self.roles)]
 
     def sync(self, peer: Peer, count: int | None = None) -> None:
-        """Sync a peer's writes and send it Stored. `count` limits a connection point to its oldest batches."""
+        """Sync a simulated process's writes and confirm them. `count` limits a connection point to its oldest ones."""
         if peer.layer == EXIT_POINT:
             upto = self.matched_disk.slot(peer.slot).sync()
         else:
@@ -177,7 +177,7 @@ class Assembly:
         return sorted(peer for peer in self.roles if peer.layer == CONNECTION_POINT)
 
     def spawn(self, peer: Peer, incarnation: int) -> None:
-        """Start a slice and connect it to the coordinator."""
+        """Start a simulated broker process and connect it to the coordinator."""
         machine = make_machine(peer, incarnation, self._config)
         address = f"in-process:{peer.slot}" if peer.layer == CONNECTION_POINT else ""
         join = Join(incarnation, "in-process", 0, address, 0)
@@ -199,7 +199,7 @@ class Assembly:
         self.feed(peer, LaneUp(COORDINATOR_PEER))
 
     def stop(self, peer: Peer, incarnation: int) -> None:
-        """Stop a slice, and discard all undelivered messages to and from it."""
+        """Stop a simulated broker process, and discard all undelivered messages to and from it."""
         if self.incarnations.get(peer) != incarnation:
             return
         del self.roles[peer], self.incarnations[peer]
@@ -211,7 +211,7 @@ class Assembly:
             del self.lanes[lane]
 
     def restart_coordinator(self) -> None:
-        """Restart the coordinator from its saved state, discarding the messages on its lanes."""
+        """Restart the coordinator from its saved state, discarding the messages in flight to and from it."""
         for lane in [lane for lane in self.lanes if COORDINATOR_PEER in lane]:
             del self.lanes[lane]
         self._answers.clear()
@@ -310,7 +310,7 @@ class Assembly:
         self.lanes.setdefault((sender, receiver), deque()).append(message)
 
     def crash(self, peer: Peer, kept: Callable[[int], int] = lambda count: 0) -> None:
-        """Crash a slice: its lane to the coordinator goes down, and messages to it are lost.
+        """Crash a simulated broker process: its link to the coordinator goes down, and messages to it are lost.
 
         Args:
             kept: Given the number of messages that the slice has on a lane, returns how many still arrive.

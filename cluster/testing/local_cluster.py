@@ -229,7 +229,7 @@ class LocalCluster:
             self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        """Deliver messages, end rounds and sync disks until the cluster is idle."""
+        """Deliver messages, flush batches and sync the simulated disks until the cluster is idle."""
         self._pump_due = False
         if self._closed:
             return

@@ -20,7 +20,7 @@ class SlotRows:
     """The matched-output log of one exit point slot."""
 
     rows: list[MatchedRow] = field(default_factory=list)
-    """A row's index is its offset."""
+    """The rows written to this log. A row's index is its offset."""
     names: dict[int, str] = field(default_factory=dict)
     marks: WrittenMarks = field(default_factory=WrittenMarks)
     appended: int = 0
@@ -44,7 +44,7 @@ class SlotRows:
         return True
 
     def keep(self, matched: Matched) -> None:
-        """Add the rows of a record and advance the publishers' watermarks."""
+        """Add the rows of an output record, and advance each publisher's last written sequence number."""
         self.rows += rows_of(matched)
         self.marks.take(matched)
 
@@ -55,7 +55,7 @@ class SlotRows:
         return self.synced if waited else None
 
     def begin(self) -> None:
-        """Reset the append counters for a new incarnation of the exit point."""
+        """Reset the append counters, because the exit point has restarted."""
         self.appended = self.synced = self.wanted = 0
         self.durable = len(self.rows)
 

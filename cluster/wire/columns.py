@@ -48,7 +48,7 @@ def starts(counts: Column) -> Column:
 
 
 def mask_with(mask: Column, number: int) -> Column:
-    """Return the byte mask, grown with zeros if necessary so that `number` is a valid index.
+    """Return a per-subscription byte array, grown with zeros if necessary so that `number` is a valid index.
 
     Above MASK_PAGE, the mask becomes an anonymous memory mapping that covers all subscription numbers. The operating
     system allocates only the pages that are written, so high numbers cost no extra memory.

@@ -54,7 +54,7 @@ OVERLOADED = "overloaded: "
 """Prefix of a reason in `Acknowledged.rejected` when the publication was delivered but could not be stored."""
 
 UNTIL_UNPUBLISHED = (1 << 63) - 1
-"""The `valid_for_ms` of a publication that stays valid until it is unpublished."""
+"""The `valid_for_ms` of a publication that is retained until it is unpublished."""
 
 KEY_BYTES = 1024
 """Maximum size of a replacing key, which identifies the retained publication that a new one replaces."""
@@ -102,22 +102,22 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     expires_s: int = 0
     """How long a disconnected durable session is kept. 0 keeps the session's value, or uses the broker's default."""
     max_deliver: int = 0
-    """Unacknowledged deliveries after which a notification is dead-lettered. 0 as for `expires_s`."""
+    """How many unacknowledged deliveries dead-letter a notification. 0 keeps the session's value, or the default."""
     session: int = 0
-    """The durable session number from the last Welcome, or 0. On a mismatch, Held frames list the subscriptions."""
+    """The durable session number that the client last got, or 0. If it is stale, the broker lists the subscriptions."""
     user: str = ""
     password: str = ""
     """The user's secret, password or token. Empty with a client certificate or without authentication."""
     folds: bool = False
-    """Whether the client understands `Notify.facts`, which subscriptions with a rule require."""
+    """Whether the client can decode rule results (`Notify.facts`), which subscriptions with a rule require."""
     durable_folds: bool = False
     """Whether the client supports rules in a durable session."""
     moving: bool = False
-    """Whether the client is following a Move and still has its previous session. See MoveOver."""
+    """Whether the client is migrating from another connection point, where its old session is still open."""
     shared_rules: bool = False
     """Whether the client can decode the results of shared rules (`results.py`)."""
     reports_handed: bool = False
-    """Whether the client sends `Settle.handed`. If so, only those deliveries count towards `max_deliver`."""
+    """Whether the client reports which notifications reached the application. Only those count for `max_deliver`."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -152,7 +152,7 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     time_us: int = 0
     """Publication time on the publisher's clock in Unix microseconds, or 0 if not given."""
     keys: list[str] = []
-    """Each publication's replacing key ("" for none), or an empty list if none has one.
+    """The key under which each publication is retained ("" for none), or an empty list if none has one.
 
     A publication replaces the retained publication with the same key, from any publisher. Requires `valid_for_ms` and
     `Welcome.replaces`.
@@ -185,7 +185,7 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     Must be "none" for an open subscription and in a durable session.
     """
     again: bool = False
-    """Whether an earlier connection had requested this subscription. Its rule then emits `restarted` first."""
+    """Whether an earlier connection had this subscription. Its rule then first emits a `restarted` notice."""
 
 
 class Unsubscribe(Frame, frozen=True, array_like=True, tag=4, gc=False):
@@ -205,7 +205,7 @@ class Consumed(Frame, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Pong(Frame, frozen=True, array_like=True, tag=6, gc=False):
-    """The answer to Ping."""
+    """The client's answer to the broker's Ping frame."""
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
@@ -214,17 +214,17 @@ class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
     end_session: bool = False
     """Whether to delete the durable session instead of keeping it for the next connection."""
     expires_s: int = 0
-    """How long to keep the durable session. 0 uses the value from Hello."""
+    """How long to keep the durable session. 0 uses the value given at login."""
 
 
 class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
-    """The reply to Move: the client has reopened all its subscriptions at another connection point.
+    """Tells the old connection point that the migrating client has reopened all its subscriptions at another one.
 
     The old connection point delivers the notifications still in flight, then closes with Bye `moved`.
     """
 
     successor: int | None = None
-    """`Welcome.successor` of the new session, which receives this session's rule state."""
+    """The id of the client's new session (`Welcome.successor`), which receives this session's rule state."""
 
 
 class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
@@ -234,11 +234,11 @@ class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
     """
 
     is_whole: bool
-    """Whether the client read the old connection up to its Bye. If not, the rules emit `restarted`."""
+    """Whether the client read the old connection to its end. If not, its rules emit a `restarted` notice."""
 
 
 class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
-    """Acknowledge or reject individual notifications of a durable session. Settled positions are ignored."""
+    """Acknowledge or reject individual notifications of a durable session. Those already acknowledged are ignored."""
 
     acknowledged: bytes
     """uint64 positions of processed notifications, in any order."""
@@ -249,7 +249,7 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
-    """Withdraw a retained publication of this client id. After Done, no new subscription receives it.
+    """Withdraw a retained publication of this client id. Once confirmed, no new subscription receives it.
 
     An unknown publication is not an error. If it is retransmitted later, it is matched but not retained.
     """
@@ -259,7 +259,7 @@ class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
     """The client instance that published it, or None for any."""
     sequence: int
     key: str = ""
-    """If not empty, withdraw the publication with this replacing key instead, from any publisher."""
+    """If not empty, withdraw the publication retained under this key instead, from any publisher."""
 
 
 class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
@@ -274,7 +274,7 @@ class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
     numbers: bytes
     """uint32 numbers of all paused subscriptions."""
     kept: bytes
-    """uint64 positions of their notifications that the application holds and has not acknowledged.
+    """uint64 positions of the paused subscriptions' notifications that the application holds unacknowledged.
 
     All other notifications already sent for these subscriptions are redelivered later under new positions.
     """
@@ -295,7 +295,7 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     """`define` is refused if the name already has a different definition, whereas `replace` overwrites it."""
     name: str = ""
     filter: str = ""
-    """A filter with a rule, as in Subscribe."""
+    """The condition's filter, followed by `then` and a rule, as in the Subscribe frame."""
     of: list[str] = []
     """The conditions whose results are the input, instead of readings."""
 
@@ -311,13 +311,13 @@ class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class SetContext(Frame, frozen=True, array_like=True, tag=14, gc=False):
-    """Atomically change the values of `$names` in all of the client's subscriptions. Requires `Welcome.context`."""
+    """Atomically set the `$name` variables used in the client's filters. Requires `Welcome.context`."""
 
     request: int
     values: dict[str, bool | int | float | str | None]
-    """Values by name, without the dollar sign. None removes a name."""
+    """The values of the filters' `$name` variables, by name without the dollar sign. None removes a variable."""
     whole: bool = False
-    """Whether to also remove all names that are not listed."""
+    """Whether to also remove all `$name` variables that `values` does not list."""
 
 
 class RenewToken(Frame, frozen=True, array_like=True, tag=21, gc=False):
@@ -362,25 +362,25 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     held: bytes = b""
     """uint32 numbers of the resumed session's subscriptions."""
     listed: int = 0
-    """The number of subscriptions in the Held frames that follow: 0 if Hello named this session, otherwise all."""
+    """How many subscriptions the following Held frames list: all, or 0 if the client already knows this session."""
     stores: bool = False
     """Whether publications may request the acknowledgement level `stored`."""
     sets_aside: bool = False
-    """Whether the broker supports SetAside."""
+    """Whether the broker can pause durable subscriptions that have no reader (the SetAside frame)."""
     judges: bool = False
-    """Whether the broker supports CheckFit."""
+    """Whether the broker can check a subscription against recent publications (the CheckFit frame)."""
     flight_bytes: int = 1 << 20
     """Maximum bytes of notifications sent and not yet reported as consumed."""
     client_id: str = ""
     """The effective client id if it differs from the one in Hello, otherwise ""."""
     replaces: bool = False
-    """Whether the broker supports replacing keys."""
+    """Whether a retained publication can have a key, and so replace the earlier one with that key."""
     context: dict[str, bool | int | float | str] | None = None
-    """The session's values of `$names`, or None if the broker does not support SetContext."""
+    """The session's values for the `$name` variables in filters, or None if the broker does not support them."""
     successor: int | None = None
-    """For a migrating client, the id of this session to send in Moved."""
+    """For a migrating client, this session's id, to pass to the old connection point in the Moved frame."""
     defines: bool = False
-    """Whether the broker supports Define."""
+    """Whether clients can define conditions (named rules that run in the broker) with the Define frame."""
     ends_in_ms: int | None = None
     """Time until the login token expires, or None if the login does not expire."""
 
@@ -398,7 +398,7 @@ class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
     upto: int
     """0 if nothing was published on this connection yet, in which case the frame only updates the credit."""
     window: int
-    """With `window_bytes`, the new publish window, as in Welcome."""
+    """The new maximum number of unacknowledged publications. `window_bytes` limits their size."""
     window_bytes: int
     rejected: list[tuple[int, str]]
     """(sequence, reason) of undelivered publications.
@@ -437,7 +437,7 @@ class Facts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: int
     """Counts this subscription's results from 1, and restarts when the rule loses its state."""
     what: str
-    """One of entered, left, silent, back, reading, urgent, report, full, restarted and ended."""
+    """The kind of result: entered, left, silent, back, reading, urgent, report, full, restarted or ended."""
     key: list[bool | int | float | str] | None
     """The values of the rule's `per` attributes, or None if the rule has no keys."""
     at_us: int
@@ -445,11 +445,11 @@ class Facts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since_us: int = 0
     """When the reported state began, in Unix microseconds, or 0."""
     rank: int = 0
-    """The position in a `top`, from 1, or 0."""
+    """The key's position in the ranking of a `top` rule, from 1, or 0 for other results."""
     late: bool = False
     """Whether the reading arrived after the rule's clock had passed its timestamp."""
     initial: bool = False
-    """Whether this repeats existing state in reply to EmitState."""
+    """Whether this result repeats existing state because the client asked for it (the EmitState frame)."""
 
 
 class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
@@ -463,23 +463,23 @@ class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
     runs: list[tuple[str, int, int]]
     """(publisher, instance, acceptance time in Unix microseconds) for each run of consecutive publications."""
     run: bytes
-    """uint32 index into `runs`."""
+    """uint32 per notification: the index of its publisher's entry in `runs`."""
     sequence: bytes
-    """uint64 sequence number given by the publisher."""
+    """uint64 per notification: the sequence number given by the publisher."""
     lengths: bytes
-    """uint32 size in `payload`."""
+    """uint32 per notification: the size of its publication in `payload`."""
     matches: bytes
-    """uint32 count of the notification's entries in `numbers`."""
+    """uint32 per notification: how many subscriptions matched. `numbers` lists them."""
     numbers: bytes
     """uint32 numbers of the matching subscriptions, concatenated."""
     payload: bytes
     positions: bytes = b""
-    """Durable sessions only: uint64 position in the session, from 1.
+    """Durable sessions only: each notification's uint64 position in the session's queue, from 1.
 
     Positions increase, except that a notification keeps its position when it is redelivered.
     """
     redelivered: bytes = b""
-    """Durable sessions only: one byte of flags. Bit 0: possibly delivered before. Bit 1: a retained publication."""
+    """Durable sessions only: a flag byte per notification. Bit 0: possibly delivered before. Bit 1: retained."""
     facts: list[Facts] = []
     """Rule results only: one entry per notification, each of which is then for a single subscription.
 
@@ -511,7 +511,7 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
 
 
 class Ping(Frame, frozen=True, array_like=True, tag=71, gc=False):
-    """The client must answer with Pong."""
+    """The broker's liveness check, which the client must answer with a Pong frame."""
 
 
 class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
@@ -546,13 +546,13 @@ class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):
 
 
 class Held(Frame, frozen=True, array_like=True, tag=74, gc=False):
-    """A batch of a resumed durable session's subscriptions, as (number, original filter text, policy)."""
+    """Lists some of the subscriptions that a resumed durable session holds, as (number, filter text, policy)."""
 
     subscriptions: list[tuple[int, str, str]]
 
 
 class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
-    """A batch of retained publications that match the new subscription `number`, in the columns of Notify.
+    """A batch of retained publications that match the new subscription `number`, laid out like the Notify frame.
 
     These frames follow the subscription's Done and precede its first Notify. They preserve each publisher instance's
     order, may interleave with those of other subscriptions, and count towards Consumed. After SetContext, more may
@@ -642,11 +642,11 @@ class EndTurn(Frame, frozen=True, array_like=True, tag=33, gc=False):
 
     request: int
     cost_us: int
-    """CPU time to charge to the filter budget. If it is not 0, Done also waits for that budget."""
+    """CPU time to charge to the budget for parsing filters. If it is not 0, the reply also waits for that budget."""
 
 
 class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
-    """Sent before Welcome: the packet identifiers in use. `gone` lists positions in `sent` that no longer exist."""
+    """A resumed MQTT session's packet identifiers in use. `gone` lists sent notifications that no longer exist."""
 
     sent: dict[int, SentMessage]
     received: dict[int, ReceivedMessage]
@@ -695,7 +695,7 @@ ServerFrame = (
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})
-"""The Bye codes after which a client reconnects.
+"""The disconnect codes (`Bye.code`) after which a client reconnects.
 
 `moved` is included because, during a migration, the coordinator may learn of the older session last and close the newer
 one. `too_many` is included because a burst of connections soon passes.

@@ -35,18 +35,18 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     payload: bytes
     valid_for_ms: int
     key: str
-    """The replacing key, or "". If `valid_for_ms` is 0, the retained publication with this key is withdrawn."""
+    """The key to retain it under, or "". If `valid_for_ms` is 0, the publication with this key is withdrawn."""
 
 
 class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The role that a token or the user directory granted to one login."""
 
     role: str
-    """Empty if the users file defines the user's role."""
+    """The role granted to the login. Empty if the users file defines the user's role."""
     source: str
     """The section of the users file that allowed the login: `tokens` or `hook`."""
     terms: bytes
-    """A digest of that section at the time of the login."""
+    """A digest of the users file's `tokens` or `hook` section at the time of the login."""
 
 
 class MqttState(msgspec.Struct, array_like=True):

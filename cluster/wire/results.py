@@ -20,7 +20,7 @@ SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
 """The attribute that identifies the permission under which the condition received its readings."""
 PER_ATTRIBUTE: Final = CONTENT
-"""The attribute that lists the attributes whose value is the same in the result and in all its input readings.
+"""A hidden attribute of a condition's result, listing the attributes that equal those of all its input readings.
 
 Permissions use it (`users/result_grants.py`), and subscribers must not see it. It therefore reuses the name of the
 content attribute, which otherwise only the results of shared rules have. Every reader, including released SDKs, removes
@@ -49,7 +49,7 @@ def reserved_names(name: str) -> frozenset[str]:
 
 
 def per_text(*names: str) -> str:
-    """Encode attribute names for PER_ATTRIBUTE. `per_text(name)` is a substring exactly when `name` is listed."""
+    """Encode attribute names as one string, of which `per_text(name)` is a substring exactly if `name` is listed."""
     return PER_SEPARATOR + "".join(name + PER_SEPARATOR for name in names)
 
 

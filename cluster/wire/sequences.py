@@ -160,7 +160,7 @@ class Watermarks:
         return duplicates
 
     def take_runs(self, runs: Iterable[tuple[Any, ...]], run_of: Sequence[int], sequences: Sequence[int]) -> set[int]:
-        """Like `take`, but in about one microsecond per run regardless of its length.
+        """Find duplicates like `take`, but in about a microsecond per run of one publisher's consecutive publications.
 
         Args:
             runs: Tuples that start with (publisher, instance).
