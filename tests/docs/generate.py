@@ -56,6 +56,7 @@ def metrics():
 
 
 def commands(command=main, name="kittiwake", parent=None):
+    command._help_option = None  # click caches it, without `-h` if a test has invoked the command on its own
     context = click.Context(
         command, parent, name, terminal_width=116, max_content_width=116, **command.context_settings
     )
