@@ -87,8 +87,10 @@ class InitialDelivery:
         """Write retained publications to the client while it has credit, and request further pages."""
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
         for initial in list(islice(asking, SERVED_AT_ONCE)):
-            while room := session.outbox.flight.credit:
-                found, passed = initial.take(min(room, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial))
+            while credit := session.outbox.flight.credit:
+                found, passed = initial.take(
+                    min(credit, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial)
+                )
                 self._note_settled((*found, *passed))
                 given = found if session.guard is None else session.guard.admitted_valid(found)
                 given = addressed_valid(session, initial.number, given)

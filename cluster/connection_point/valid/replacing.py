@@ -96,8 +96,8 @@ class Replacing:
 
     Args:
         number: Returns ascending request ids that no earlier incarnation has used.
-        tell: Sends a message to the given slots.
-        tell_written: Sends a message to one slot once all earlier writes are on disk.
+        send: Sends a message to the given slots.
+        send_written: Sends a message to one slot once all earlier writes are on disk.
         when_written: Runs a callback once all earlier writes are on disk.
     """
 
@@ -106,23 +106,23 @@ class Replacing:
         slot: int,
         store: ValidPublications,
         number: Callable[[], int],
-        tell: Callable[[list[int], AboutValid], None],
-        tell_written: Callable[[int, AboutValid], None],
+        send: Callable[[list[int], AboutValid], None],
+        send_written: Callable[[int, AboutValid], None],
         when_written: Callable[[Callable[[], None]], None],
     ) -> None:
         self._slot = slot
         self._store = store
         self._number = number
-        self._tell = tell
-        self._tell_written = tell_written
+        self._send = send
+        self._send_written = send_written
         self._when_written = when_written
         self._others: tuple[int, ...] = ()
         self._count = 0  # the counter of the highest version seen
         self._claims: dict[int, Claim] = {}  # incomplete claims, in ascending order of number
         self._queries: dict[int, Claim] = {}
-        self._judged: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
+        self._restricted: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
         # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
-        self._underway: dict[tuple[str, str, int], set[int]] = {}
+        self._pending: dict[tuple[str, str, int], set[int]] = {}
         self._waiting: dict[int, list[Callable[[], None]]] = {}  # callbacks, by the number of the claim they wait for
         self.now_ms = 0
         self.last = 0
@@ -136,8 +136,8 @@ class Replacing:
     @property
     def floor(self) -> int:
         """The version below which this connection point has completed all replacements of retained publications."""
-        underway = [version for claim in self._claims.values() for version in claim.decided.values()]
-        return min(underway, default=(self._count + 1) << SLOT_BITS)
+        pending = [version for claim in self._claims.values() for version in claim.decided.values()]
+        return min(pending, default=(self._count + 1) << SLOT_BITS)
 
     def claim(
         self,
@@ -158,7 +158,7 @@ class Replacing:
         self._add(claim)
         self.withdrawals += done is not None
         for key in keys if permits is not None else ():
-            self._judged.setdefault(key, set()).add(number)
+            self._restricted.setdefault(key, set()).add(number)
         self._find(claim)
         return number
 
@@ -185,7 +185,7 @@ class Replacing:
         """Discard the callbacks that wait for replacements, since a recovery starts and retransmits their requests."""
         self._waiting.clear()
 
-    def begin_anew(self, others: Iterable[int]) -> None:
+    def restart_queries(self, others: Iterable[int]) -> None:
         """Set the peers, and resend the current request of every incomplete replacement."""
         self._others = tuple(others)
         for claim in list(self._claims.values()):
@@ -204,7 +204,7 @@ class Replacing:
     def _add(self, claim: Claim) -> None:
         self._claims[claim.number] = claim
         for origin in _origins(claim):
-            self._underway.setdefault(origin, set()).add(claim.number)
+            self._pending.setdefault(origin, set()).add(claim.number)
 
     def _find(self, claim: Claim) -> None:
         """Start or restart a replacement's first phase, which asks all peers for their versions of its keys."""
@@ -233,11 +233,11 @@ class Replacing:
         claim.asked_ms = self.now_ms
         if claim.decided:
             claims = [(key, version, *claim.keys[key]) for key, version in claim.decided.items()]
-            self._tell(sorted(claim.waiting), ReplaceValid(claim.query, claims))
+            self._send(sorted(claim.waiting), ReplaceValid(claim.query, claims))
         else:
             places = list(claim.keys.values()) if claim.source is None else []
             question = FindKeys(claim.query, list(claim.keys), claim.permits is not None, places)
-            self._tell(sorted(claim.waiting), question)
+            self._send(sorted(claim.waiting), question)
 
     def _decide(self, claim: Claim) -> None:
         """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
@@ -249,9 +249,9 @@ class Replacing:
             self._find(claim)
             return
         for key in claim.keys if claim.permits is not None else ():
-            self._judged[key].discard(claim.number)
-            if not self._judged[key]:
-                del self._judged[key]
+            self._restricted[key].discard(claim.number)
+            if not self._restricted[key]:
+                del self._restricted[key]
         for key, place in claim.keys.items():
             if place in self._store.followed:
                 self._store.followed.remove(place)
@@ -321,9 +321,9 @@ class Replacing:
         self._queries.pop(claim.query, None)
         del self._claims[claim.number]
         for origin in _origins(claim):
-            self._underway[origin].remove(claim.number)
-            if not self._underway[origin]:
-                del self._underway[origin]
+            self._pending[origin].remove(claim.number)
+            if not self._pending[origin]:
+                del self._pending[origin]
         if claim.done is not None:
             self.withdrawals -= 1
             claim.done()
@@ -342,7 +342,7 @@ class Replacing:
                 if not payloads:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
                 contested = self._contest(keys, places) if places else []
-                self._tell([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested))
+                self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested))
             case FoundKeys(query, version, holders, contested):
                 self._hear(version)
                 claim = self._answered(query, sender)
@@ -356,12 +356,12 @@ class Replacing:
                 higher = []
                 for key, version, publisher, instance, sequence in claims:
                     self._hear(version)
-                    for number in self._judged.get(key, ()):
+                    for number in self._restricted.get(key, ()):
                         self._claims[number].is_late = True
                     holder = self._give_way(key, version, (publisher, instance, sequence))
                     if holder is not None:
                         higher.append((key, msgspec.structs.replace(holder, payload=b"")))
-                self._tell_written(sender, ReplacedValid(query, higher))
+                self._send_written(sender, ReplacedValid(query, higher))
             case ReplacedValid(query, higher):
                 claim = self._answered(query, sender)
                 if claim is not None:
@@ -378,7 +378,7 @@ class Replacing:
         last = _last_sequence(places)
         contested = []
         for key, (publisher, instance, sequence) in zip(keys, places, strict=True):
-            claims = [self._claims[number] for number in self._underway.get((key, publisher, instance), ())]
+            claims = [self._claims[number] for number in self._pending.get((key, publisher, instance), ())]
             if any(claim.keys[key][2] > last for claim in claims):
                 contested.append(key)
             for claim in claims:

@@ -62,8 +62,8 @@ PIECE_BYTES = 32 << 10
 """The payload size at which a batch of retained publications, for a search or a handover, is full."""
 PIECE_LOOKS = 20_000
 """The number of retained publications scanned after which a page of results is sent even if it is not full."""
-WITHDRAWALS_UNDERWAY = 1024
-JUDGED_AT_ONCE = 16
+WITHDRAWALS_IN_FLIGHT = 1024
+AUTHORISED_AT_ONCE = 16
 """Maximum keys replaced at once if the publisher's permission must be checked, as replies then include payloads."""
 
 SendTo = Callable[[int, AboutValid], None]
@@ -115,7 +115,7 @@ class Validity:
         """The journal batch that contains the store's latest write."""
         self.store = ValidPublications(config.valid, self._write)
         self.replacing = Replacing(
-            slot, self.store, self._new_number, self._tell, self._tell_when_written, self._when_written
+            slot, self.store, self._new_number, self._send_all, self._send_when_written, self._when_written
         )
         self.now_ms = 0
         self._slots: tuple[int, ...] = ()  # the connection points to query, including this one
@@ -157,12 +157,12 @@ class Validity:
     def _when_written(self, action: Callable[[], None]) -> None:
         self._journal.when(self._written, action)
 
-    def when(self, portion: int, claim: int, action: Callable[[], None]) -> None:
-        """Run the action once journal batch `portion` is on disk and the key replacements up to `claim` are done.
+    def when(self, batch: int, claim: int, action: Callable[[], None]) -> None:
+        """Run the action once journal batch `batch` is on disk and the key replacements up to `claim` are done.
 
         The action is discarded if a recovery begins before the claims are complete.
         """
-        self.replacing.when(claim, partial(self._journal.when, portion, action))
+        self.replacing.when(claim, partial(self._journal.when, batch, action))
 
     def restore(self, recovered: Recovered, now_us: int) -> None:
         """Restore the retained publications from disk, and finish their replacements. `now_us` is wall-clock time."""
@@ -224,7 +224,7 @@ class Validity:
                     self.store.remove(claimed[kept.key])
                 claimed[kept.key] = key
         claims = list(claimed.items())
-        most = len(claims) if permits is None else JUDGED_AT_ONCE
+        most = len(claims) if permits is None else AUTHORISED_AT_ONCE
         for first in range(0, len(claims), most or 1):
             self.replacing.claim(dict(claims[first : first + most]), permits=permits, deny=deny)
         return not_kept
@@ -245,7 +245,7 @@ class Validity:
         slots = tuple(sorted({*slots, self._slot}))
         if slots != self._slots:
             self._slots = slots
-            self._begin_anew()
+            self._restart_queries()
 
     def silence(self) -> None:
         """Drop the searches for retained publications when a recovery starts, and send nothing until `go_on`."""
@@ -257,14 +257,14 @@ class Validity:
     def go_on(self) -> None:
         """Restart all pending requests after a recovery."""
         self._silent = False
-        self._begin_anew()
+        self._restart_queries()
 
-    def _begin_anew(self) -> None:
+    def _restart_queries(self) -> None:
         self._queries.clear()
         for asker, initial in self._asking.items():
             initial.ask(self._slots, self._floors)
             self.found.add(asker)
-        self.replacing.begin_anew(slot for slot in self._slots if slot != self._slot)
+        self.replacing.restart_queries(slot for slot in self._slots if slot != self._slot)
         withdrawals, self._withdrawals = self._withdrawals, {}
         for one in withdrawals.values():
             self._begin(one.session, one.request, one.publisher, one.instances, one.sequence, one.found)
@@ -298,7 +298,7 @@ class Validity:
         if slot == self._slot:
             self._find(slot, question)
         else:
-            self._tell([slot], question)
+            self._send_all([slot], question)
 
     def forget(self, session: int, initial: Initial) -> None:
         """Stop the search for a subscription that has received all results or has been closed."""
@@ -307,19 +307,19 @@ class Validity:
         for query in initial.queries():
             self._queries.pop(query, None)
 
-    def _tell(self, slots: list[int], content: AboutValid) -> None:
+    def _send_all(self, slots: list[int], content: AboutValid) -> None:
         for slot in () if self._silent else slots:
             self._send(slot, content)
 
-    def _tell_when_written(self, slot: int, content: AboutValid) -> None:
-        self._journal.when(self._written, partial(self._tell, [slot], content))
+    def _send_when_written(self, slot: int, content: AboutValid) -> None:
+        self._journal.when(self._written, partial(self._send_all, [slot], content))
 
     # Unpublishing -------------------------------------------------------------------------------------------------
 
     @property
     def full(self) -> bool:
         """Whether new unpublish requests must wait because too many are pending."""
-        return len(self._withdrawals) + self.replacing.withdrawals >= WITHDRAWALS_UNDERWAY
+        return len(self._withdrawals) + self.replacing.withdrawals >= WITHDRAWALS_IN_FLIGHT
 
     def unpublish(self, session: int, request: int, publisher: str, instance: int | None, sequence: int) -> None:
         """Withdraw a publication cluster-wide, then add the reply to `withdrawn`. An instance of None means any."""
@@ -356,7 +356,7 @@ class Validity:
             return
         self._next_query += 1
         self._withdrawals[self._next_query] = one
-        self._tell(sorted(others), WithdrawValid(self._next_query, publisher, instances, sequence))
+        self._send_all(sorted(others), WithdrawValid(self._next_query, publisher, instances, sequence))
 
     def _answered(self, one: Withdrawal) -> None:
         """Once all peers have replied, finish a withdrawal, or repeat it for the publisher instances they found."""
@@ -408,7 +408,7 @@ class Validity:
         self._next_query += 1
         handover.query = self._next_query
         publications = [outward(key, kept, self.now_ms) for key, kept in handover.chunk]
-        self._tell([handover.receiver], TakeValid(handover.query, publications))
+        self._send_all([handover.receiver], TakeValid(handover.query, publications))
 
     def _taken(self, sender: int, answer: TakenValid) -> None:
         handover = self._handover
@@ -442,7 +442,7 @@ class Validity:
                 self._found(content)
             case WithdrawValid(query, publisher, instances, sequence):
                 withdrawn = self.store.withdraw(publisher, instances, sequence)
-                self._tell_when_written(sender, WithdrawnValid(query, withdrawn))
+                self._send_when_written(sender, WithdrawnValid(query, withdrawn))
             case WithdrawnValid(query, instances):
                 withdrawal = self._withdrawals.get(query)
                 if withdrawal is not None:
@@ -469,7 +469,7 @@ class Validity:
                 keys[kept.key] = place
         claim = self.replacing.claim(keys, source=sender) if keys else self._next_query
         answer = TakenValid(question.query, not leaving)
-        self.replacing.when(claim, partial(self._tell_when_written, sender, answer))
+        self.replacing.when(claim, partial(self._send_when_written, sender, answer))
 
     def _find(self, sender: int, question: FindValid) -> None:
         try:
@@ -516,7 +516,7 @@ class Validity:
             if sender == self._slot:
                 self._found(answer)
             else:
-                self._tell([sender], answer)
+                self._send_all([sender], answer)
 
     def tick(self, now_ms: int) -> None:
         """Remove expired retained publications, and retry paused replacements and refused handovers."""

@@ -60,7 +60,7 @@ REASONS = (DROP_OLDEST, DROP_NEWEST, LATEST_PER_KEY)
 """The reasons for which an outbox drops notifications."""
 
 STRICTNESS = {LATEST_PER_KEY: -3, DROP_OLDEST: -2, DROP_NEWEST: -1, BLOCK: 0, DISCONNECT: 1}
-"""The rank of each overflow policy. Of a notification's subscriptions, the highest applies. 0 is the default."""
+"""The rank of each overflow policy. If a notification matches several subscriptions, the highest rank wins."""
 _LATEST: Final = -3
 _OLDEST: Final = -2
 _NEWEST: Final = -1

@@ -199,7 +199,7 @@ def test_who_may_not_replace_everything_asks_again_if_something_is_replaced_mean
     bench.sync()
     assert refused == ["this user may not replace what is valid under the key 'k'"]
     assert bench.told() == []
-    assert (len(replacing), replacing._judged) == (0, {})
+    assert (len(replacing), replacing._restricted) == (0, {})
 
 
 @pytest.mark.parametrize("still_there", [True, False])

@@ -25,7 +25,7 @@ class Pair:
             self.in_flight.append((slot, message))
 
         point = Replacing(slot, self.stores[slot], count(1).__next__, send, send, lambda action: action())
-        point.begin_anew([1 - slot])
+        point.restart_queries([1 - slot])
         return point
 
     def publish(self, slot, publisher, permits=None, **sequences):
@@ -74,7 +74,7 @@ def test_an_earlier_one_does_not_win_when_the_later_one_is_replaced_before_its_c
     pair.run()
     pair.deliver(held)
     assert pair.winners() == [("k", "third", 1)]
-    assert not any(point._underway for point in pair.points)
+    assert not any(point._pending for point in pair.points)
 
 
 def test_an_earlier_one_does_not_win_with_an_answer_from_before_the_later_one_arrived():
