@@ -1,1 +1,1 @@
-"""The autoscaler's machines against a cluster that is reckoned, not run: seeded, and hours in seconds."""
+"""Runs the autoscaler against a seeded simulation of a cluster, covering hours of load in seconds."""

@@ -1,4 +1,4 @@
-"""`uv run python -m tests.autoscale --seeds 20 --scenario daily`: the autoscaler against a cluster that is reckoned."""
+"""Runs autoscaler scenarios in simulation: `uv run python -m tests.autoscale --seeds 20 --scenario daily`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster that is reckoned: the capacity model with coefficients of its own, noise and troubles, making signals."""
+"""A simulated cluster that computes the autoscaler's input signals from a capacity model, noise and faults."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ TYPICAL: Coefficients = {
     MATCHER: {"a": 1e-4, "r": 1e-6, "b": 3e-10, "u": 5e-4, "w": 1e-4},
     EXIT_POINT: {"a": 0.0, "f": 5e-5, "c": 1e-5, "g": 2e-5, "w": 1e-4},
 }
-"""Slow processes, so that some thousand publications a second need several slices of each layer."""
+"""Cost coefficients of slow processes: a few thousand publications per second need several slices per layer."""
 
 FAST: Coefficients = {layer: {**PRIOR[layer], "w": 6e-4} for layer in LAYERS}
-"""The benchmark machine: at 1,000 publications/s a matcher is a third busy, at 8,000 a good half."""
+"""Cost coefficients of the benchmark host: a matcher is about 33% busy at 1,000 publications/s and 50% at 8,000."""
 
 NOTIFICATIONS = 2.0
 SUBSCRIBES = 20.0
 START_S = (1.0, 5.0)
 TRANSITION_S = (1.0, 6.0)
 NOISE_S = 1.0
-"""The noise of a scenario is that of one interval of so many seconds; longer ones average it."""
+"""The interval length for which a scenario's noise is specified. Longer intervals average the noise out."""
 
 
 class Cluster:
-    """Sizes, queues and what they report; `step` for one interval, `request` for an operation."""
+    """Simulates layer sizes and queues. `step` advances time, and `request` starts a scaling operation."""
 
     def __init__(self, seed: int, scenario: Scenario, sizes: dict[str, int]) -> None:
         self.source = random.Random(seed)
@@ -51,21 +51,21 @@ class Cluster:
         self.queues = Queues()
         self.now_s = 0.0
         self.ended: str | None = None
-        """What became of the operation that ended in the last interval."""
+        """The outcome of the scaling operation that ended in the last interval, if any."""
         self._clients = [1.0 / sizes[CONNECTION_POINT]] * sizes[CONNECTION_POINT]
-        """Share of the clients that is at each connection point."""
+        """The fraction of clients connected to each connection point."""
         self._crowd = 1.0
-        """How many slices want a core for each core that there is, 1 or more."""
+        """CPU oversubscription: cores demanded per available core, at least 1."""
         self._nodes: tuple[NodeSignals, ...] = ()
 
     @property
     def sizes(self) -> dict[str, int]:
-        """The slices of each layer."""
+        """The number of slices in each layer."""
         return self.resizing.slices
 
     @property
     def shape(self) -> dict[str, int]:
-        """The sizes with the number of partitions."""
+        """The layer sizes plus the number of matcher partitions."""
         return dict(self.resizing.sizes)
 
     def load(self, at_s: float) -> Load:
@@ -74,18 +74,18 @@ class Cluster:
         return Load(rate, subscriptions, NOTIFICATIONS, self.scenario.changes(at_s))
 
     def factor(self, layer: str, slot: int, count: int, at_s: float) -> float:
-        """Return how much more time than the average a slot takes for its work."""
+        """Return a slot's processing time relative to the average, given skew, slow nodes and CPU steal."""
         hot = self.scenario.skew if slot == 0 else (count - self.scenario.skew) / max(1, count - 1)
         hot = 1.0 if count == 1 else max(hot, 0.1)
         slow = self.scenario.slow if slot % 3 == 2 else 1.0
         return hot * slow / (1 - self.scenario.steal(self._own, at_s))
 
     def worst(self, layer: str, count: int, at_s: float) -> float:
-        """Return the factor of the slot that has most to do."""
+        """Return the largest slowdown factor among a layer's slots."""
         return max(self.factor(layer, slot, count, at_s) for slot in range(count))
 
     def _burden(self, layer: str, slot: int) -> float:
-        """Return `factor` at the present sizes and moment, and what clients that stay and a lack of cores do to it."""
+        """Return a slot's current slowdown, including CPU contention and unevenly distributed clients."""
         count = self.resizing.sizes[layer]
         factor = self.factor(layer, slot, count, self.now_s) * self._crowd
         if layer == CONNECTION_POINT and self.scenario.stay is not None:
@@ -93,7 +93,7 @@ class Cluster:
         return factor
 
     def _connect(self, seconds: float) -> None:
-        """Some clients connect anew, to any connection point; all of one that has gone do."""
+        """Spread reconnecting clients, including those of removed connection points, evenly over the layer."""
         count = self.sizes[CONNECTION_POINT]
         there = (self._clients + [0.0] * count)[:count]
         lasting = 1.0 - min(1.0, (self.scenario.stay or 0.0) * seconds)
@@ -101,7 +101,7 @@ class Cluster:
         self._clients = [share + (1.0 - sum(kept)) / count for share in kept]
 
     def _compete(self, load: Load) -> None:
-        """Find out how many slices want a core at once, if they had one each."""
+        """Update the CPU oversubscription factor for this load."""
         self._crowd = 1.0
         if self.scenario.cores is None:
             return
@@ -119,12 +119,12 @@ class Cluster:
             self._nodes = (NodeSignals(host="10.0.0.1", cores=cores, busy=busy, slices=wanted / self._crowd),)
 
     def request(self, targets: dict[str, int]) -> bool:
-        """Ask for sizes; False if an operation is under way."""
+        """Start scaling to the target sizes. Return False if another operation is in progress."""
         seconds = self.source.uniform(*START_S) + self.source.uniform(*TRANSITION_S)
         return self.resizing.begin(self.now_s, targets, seconds)
 
     def step(self, seconds: float) -> Signals:
-        """Let an interval pass and return what was reported of it."""
+        """Advance time by one interval and return that interval's signals."""
         running = self.resizing.running
         self.now_s += seconds
         over = self.resizing.running and self.now_s >= self.resizing.ends_s

@@ -1,4 +1,4 @@
-"""One run of the real decider against the reckoned cluster, and what must hold of it."""
+"""Runs the real autoscaler against the simulated cluster and checks its invariants."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from tests.autoscale.scenarios import Scenario
 
 START = {layer: 2 if layer == MATCHER else 1 for layer in LAYERS}
 BEGIN_S = 1_767_571_200.0
-"""A Monday, midnight: the clock that policies see."""
+"""The simulation's start in Unix time: midnight on a Monday."""
 
 STEPS = 3
-"""Transitions within which a load step is to be answered: DS2's bar."""
+"""The maximum number of scaling transitions allowed to absorb a load step, as in the DS2 paper."""
 
 
 @dataclass
 class Outcome:
-    """What a run came to. trouble: properties that did not hold, as sentences."""
+    """The result of one simulation. `trouble` describes each violated property."""
 
     seed: int
     card: Scorecard
     optimum: float
     late_turns: int = 0
-    """Changes of a layer against the direction of its last one, once the run has settled."""
+    """How often a layer reversed its scaling direction after the run should have settled."""
     reached_after: int | None = None
-    """Transitions between a load step and the first minute in which all was in time again."""
+    """The number of transitions between a load step and the first minute that met the latency objective again."""
     trouble: list[str] = field(default_factory=list)
     sizes: list[tuple[float, dict[str, int]]] = field(default_factory=list)
     grids: list[tuple[float, Grid]] = field(default_factory=list)
@@ -51,7 +51,7 @@ def play(
     record: Callable[[float, Signals], None] = lambda _, __: None,
     start: dict[str, int] = START,
 ) -> Outcome:
-    """Run a scenario with a seed. record: gets unix seconds and the signals of each interval."""
+    """Simulate a scenario. `record` is called with the Unix time and signals of each interval."""
     interval = scenario.interval_s if interval_s is None else interval_s
     cluster = Cluster(seed, scenario, start)
     forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
@@ -97,7 +97,7 @@ def play(
             late = share_above(signals.delay or (), policy.slo[0].target) if signals.delay else None
             met = late is not None and late <= policy.slo[0].allowed_share
             calm, calm_since = (calm + interval, calm_since if calm else since_step) if met else (0.0, since_step)
-            # Met for a minute without a break, which is the objective's own window; what came during it was not needed.
+            # The objective has held for its whole window. Transitions during that window are not counted.
             if calm >= policy.slo[0].window_s:
                 outcome.reached_after = calm_since
     card.finish()
@@ -106,7 +106,7 @@ def play(
 
 
 def _wrong(targets: dict[str, int], sizes: dict[str, int], policy: ScalingPolicy, signals: Signals) -> Iterator[str]:
-    """Yield what must never be asked for."""
+    """Yield a description of each invariant that a scaling request violates."""
     if signals.transition:
         yield "a second operation while one is under way"
     for layer, target in targets.items():
@@ -144,10 +144,10 @@ def _judge(outcome: Outcome, scenario: Scenario) -> None:
 
 
 class Best:
-    """The optimum in hindsight: at each moment the cheapest sizes that keep the truth to the policy's utilization.
+    """The cost baseline: the cheapest layer sizes that meet the policy's target utilization at each moment.
 
-    It knows the true coefficients and the load without noise, changes at once and for free, and keeps as much headroom
-    as the policy was told to.
+    It knows the true coefficients and the noise-free load, resizes instantly at no cost, and keeps the same headroom as
+    the policy.
     """
 
     def __init__(self, cluster: Cluster, policy: ScalingPolicy) -> None:
@@ -156,7 +156,7 @@ class Best:
         self._known: dict[int, float] = {}
 
     def cost(self, at_s: float) -> float:
-        """Return what the best sizes cost an hour; minutes are taken as a whole."""
+        """Return the hourly cost of the optimal sizes, computed once per simulated minute."""
         minute = int(at_s // 60)
         if minute not in self._known:
             self._known[minute] = self._cost(at_s)

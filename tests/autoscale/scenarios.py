@@ -1,4 +1,4 @@
-"""The loads and troubles that an autoscaler is tried with. Rates are publications a second, times seconds."""
+"""Load patterns and faults for testing the autoscaler. Rates are in publications per second, times in seconds."""
 
 from __future__ import annotations
 
@@ -13,28 +13,25 @@ DAY = 24 * HOUR
 
 @dataclass(frozen=True)
 class Scenario:
-    """One kind of run; each part is what it says at a time, for a seed.
+    """A load pattern and its faults. Callable fields give a value for a simulated time.
 
-    rate, subscriptions: of the whole cluster, without noise.
-    changes:  subscriptions opened, updated or closed, a second.
-    noise:    relative deviation of what is measured (rate and useful shares), of one interval of one second.
-    skew:     how much more than the average the busiest slot of a layer has to do.
-    slow:     how much slower every third slot's node is.
-    silence:  probability that a slice's report is missing in an interval; silent: layers of which nothing comes at
-              these times.
-    steal:    share of each core that others take, at a time.
-    fast:     processes as they are: work is next to nothing, and what they are busy with is waking up.
-    abort:    probability that an operation is given up when its time is over.
-    room:     slices that all nodes have room for, None for no limit.
-    cores:    that all slices share, None for one each. What is busy at the same time takes longer by as much as there
-              are too few of them.
-    clients:  core seconds that clients take for a publication, of the same cores; each interval tells then how busy the
-              machine is. None: it does not, and nobody else is there.
-    stay:     clients stay at their connection point; None: they spread evenly at once. Else the share of them that
-              connects anew each second, to any.
-    steady:   no layer may change its direction after settled_s.
-    cost_max: of the optimum in hindsight, None if that is not asked.
-    step_s:   when the load steps up, None if it does not; it has to be answered within three transitions.
+    rate, subscriptions: cluster totals, without noise.
+    changes:  subscriptions opened, updated or closed per second.
+    noise:    relative deviation of measured rates and utilization over one second.
+    skew:     load of a layer's busiest slot relative to the average.
+    slow:     slowdown factor of every third slot's node.
+    silence:  probability that a slice's report is missing in an interval.
+    silent:   layers that send no reports at a given time.
+    steal:    fraction of each core used by other processes.
+    fast:     use realistic coefficients, where wake-ups cost far more than the work itself.
+    abort:    probability that a scaling operation aborts instead of completing.
+    room:     the maximum number of slices on all nodes, or None for no limit.
+    cores:    cores shared by all slices, or None for one each. Oversubscription slows work proportionally.
+    clients:  CPU seconds per publication that clients use on those cores. If None, host load is not reported.
+    stay:     fraction of clients that reconnect per second. If None, clients rebalance instantly.
+    steady:   whether layers must not reverse their scaling direction after settled_s.
+    cost_max: the maximum cost relative to the optimum, or None for no limit.
+    step_s:   the time of a load step, if any. It must be absorbed within three transitions.
     """
 
     what: str
@@ -62,12 +59,12 @@ class Scenario:
 
 
 def _own(source: random.Random, low: float, high: float) -> float:
-    """Return this seed's value in the range, the same at each call."""
+    """Return a value in the range that depends only on the seed."""
     return random.Random(source.getstate()[1][0]).uniform(low, high)
 
 
 def _daily(source: random.Random, at_s: float) -> float:
-    """From a tenth at night to all in the afternoon, with a morning peak."""
+    """Return a daily load curve: 10% at night, with peaks in the morning and afternoon."""
     top = _own(source, 3000, 5000)
     hour = at_s % DAY / HOUR
     swell = 0.5 - 0.5 * math.cos((hour - 3) / 24 * 2 * math.pi)
@@ -81,7 +78,7 @@ def _step(source: random.Random, at_s: float) -> float:
 
 
 def _spikes(source: random.Random, at_s: float) -> float:
-    """Twenty seconds of eight times the load, each ten minutes."""
+    """Return a load that rises eightfold for 20 seconds every ten minutes."""
     low = _own(source, 400, 800)
     return 8 * low if at_s % 600 < 20 else low
 

@@ -1,1 +1,1 @@
-"""Trouble between a client and its connection point: a proxy that makes it, and what the SDK promises under it."""
+"""A proxy that injects network faults, and tests of the SDK's guarantees under those faults."""

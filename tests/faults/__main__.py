@@ -2,11 +2,11 @@
 
     uv run python -m tests.faults --clients 200 --seconds 60 --seed 1 --json
 
-Publishers reach two connection points through four proxies, two each; every now and then one proxy does one of the
-things of `test_link.py` to whoever is on it. Subscribers have good links. At the end everything is healed, and within
-30 s all must be acknowledged and delivered: once, and in each publisher's order. The exit status is 1 if not.
+Publishers reach two connection points through four proxies, which randomly inject the faults from `test_link.py`.
+Subscribers connect directly. Once the faults stop, every publication must be acknowledged and delivered within 30 s,
+exactly once and in publisher order. Otherwise the exit status is 1.
 
-away_s: how long publishers were without a connection each time, from when they noticed; p50, p95, max.
+`away_s` in the report is the time from detecting a disconnect to reconnecting (p50, p95, max).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ LOOK_S = 0.01
 
 
 class Publisher:
-    """One client and what it has had acknowledged: its publications are numbered from 0."""
+    """A client that numbers its publications from 0 and counts their acknowledgements."""
 
     def __init__(self, place: int, proxies: list[FaultProxy]) -> None:
         self.place = place
@@ -49,7 +49,7 @@ class Publisher:
         self._gone_at: float | None = None
 
     async def publish(self, rate: float, end: float) -> None:
-        """Publish at a rate until the time is over, then wait for the last acknowledgement."""
+        """Publish at `rate` until `end`, then wait for the last acknowledgement."""
         tasks: set[asyncio.Task[None]] = set()
         while time.monotonic() < end:
             tasks.add(asyncio.create_task(self._publish(self.published)))
@@ -67,7 +67,7 @@ class Publisher:
             self.trouble = f"{self.client.client_id}: {error}"
 
     def look(self, now: float) -> None:
-        """Note whether there is a connection."""
+        """Sample the connection state to measure the duration of outages."""
         if self.client.connected:
             if self._gone_at is not None:
                 self.away.append(now - self._gone_at)
@@ -102,7 +102,7 @@ async def _look(publishers: list[Publisher]) -> None:
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    """Run a cluster and the bad links; return the figures."""
+    """Run a cluster behind faulty proxies and return the measurements."""
     from actors.launch import launch
     from cluster.config import ClientPort, Config, Layers, Timing
 
@@ -137,12 +137,12 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
         trouble.cancel()
         for proxy in proxies:
             proxy.heal()
-            proxy.reset()  # what is half-open or held is over
+            proxy.reset()  # drop half-open and held connections
         _, late = await asyncio.wait(publishing, timeout=DRAIN_S)
         deadline = time.monotonic() + DRAIN_S
         while time.monotonic() < deadline and sum(map(len, got.values())) < sum(one.acknowledged for one in publishers):
             await asyncio.sleep(0.02)
-        await asyncio.sleep(0.3)  # doubles, if any, arrive as well
+        await asyncio.sleep(0.3)  # give duplicates time to arrive
         for task in (*tasks, *late, looking):
             task.cancel()
         await asyncio.gather(*(one.client.close() for one in publishers), return_exceptions=True)
@@ -164,7 +164,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]
 
 
 def judge(published: dict[int, int], got: dict[int, list[int]]) -> dict[str, int]:
-    """Return what was lost, doubled and out of order; by publisher's place, how many it published and what came."""
+    """Count lost, duplicated and reordered publications. Both arguments are keyed by publisher index."""
     lost = doubled = out_of_order = strangers = 0
     for place, count in published.items():
         numbers = got.get(place, [])
@@ -184,7 +184,7 @@ WRONG = ("unacknowledged", "lost", "doubled", "out_of_order", "strangers", "trou
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line; 1 if anything was wrong."""
+    """Run the command. Return 1 if a delivery guarantee was violated."""
     parser = argparse.ArgumentParser(prog="tests.faults", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--clients", type=int, default=200)
     parser.add_argument("--rate", type=float, default=1000.0, help="publications per second, over all clients")

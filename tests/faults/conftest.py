@@ -1,4 +1,4 @@
-"""What the tests of links need before their time limits run."""
+"""Compiles the matching index before the network fault tests start their timeouts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A TCP proxy between clients and a connection point that does to them what networks do.
+"""A TCP proxy that injects network faults between clients and a connection point.
 
     async with FaultProxy(tcp_connector("127.0.0.1", 7400)) as proxy:
         async with connect(proxy.url) as client:
@@ -6,24 +6,24 @@
             ...
             proxy.reset()               # now
 
-Two kinds of trouble. Settings (`up`: from client to server, `down`: back) hold for every connection until they are
-changed or `heal` clears them; bytes stay in order, none is lost:
+The settings `up` (client to server) and `down` apply to all connections until they are changed or `heal` clears them.
+They never lose or reorder bytes:
 
-    delay_s, jitter_s   each piece arrives so much later, and up to so much more, at random
-    slice_bytes         it arrives in pieces of so many bytes, each in a turn of its own
-    bytes_per_s         so many a second
+    delay_s, jitter_s   fixed delay and maximum random extra delay per chunk
+    slice_bytes         split data into chunks of this size, one per event loop iteration
+    bytes_per_s         bandwidth limit
 
-Acts concern the connections that there are, or the next one:
+Methods inject one-time faults into the current connections or the next one:
 
-    reset()             both ends are reset
-    cut(up=n)           the next connection is reset when exactly n bytes have gone that way; after one such call each
-    go_silent()         nothing passes any more and nobody is told: half-open, for as long as the ends believe in it
-    deliver_late()      clients are reset; what they have sent from `hold()` on reaches the server on the former
-                        connection when the next one has said its first frame: publications come twice, by two ways
-    replay(n)           on the next connection, behind its first frame, the last n frames that `only` accepts are said
-                        once more. This breaks the protocol (numbers rise by one) unless all of them are acknowledged
+    reset()             reset both ends
+    cut(up=n)           reset the next connection after exactly n bytes in that direction
+    go_silent()         discard all traffic without closing, which leaves connections half-open
+    deliver_late()      reset clients, and deliver data buffered since `hold()` on the old connection after
+                        the new connection's first frame, so that publications arrive twice
+    replay(n)           resend the last n frames that `only` accepts after the next connection's first frame.
+                        This violates sequence numbering unless all of them were acknowledged
 
-The frames are those of `cluster.wire.frames`: a little-endian uint32 length and that many bytes.
+Frames follow `cluster.wire.frames`: a little-endian uint32 length, then the body.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ Connector = Callable[[Callable[[], asyncio.Protocol]], Awaitable[asyncio.Transpo
 FRAMES_KEPT = 64
 _LENGTH = struct.Struct("<I")
 _RESET = struct.pack("ii", 1, 0)
-"""SO_LINGER with no time: closing sends a reset."""
+"""SO_LINGER with a zero timeout, which makes close() send a TCP reset."""
 
 
 @dataclass
 class Settings:
-    """What happens to bytes that go one way."""
+    """Delay, fragmentation and bandwidth limit for one direction of traffic."""
 
     delay_s: float = 0.0
     jitter_s: float = 0.0
@@ -56,16 +56,15 @@ class Settings:
     bytes_per_s: float | None = None
 
     def clear(self) -> None:
-        """Back to nothing at all."""
+        """Restore the defaults, which inject no faults."""
         for one in fields(self):
             setattr(self, one.name, one.default)
 
 
 class FaultProxy:
-    """Listens on loopback; every connection gets one of its own upstream.
+    """A loopback proxy that opens one upstream connection per client connection.
 
-    upstream: opens a transport to the connection point, as `cluster.client` has it.
-    accepted: connections so far. alive: those that still pass something.
+    `upstream` opens a transport to the connection point. `accepted` counts client connections so far.
     """
 
     def __init__(self, upstream: Connector, *, rng: random.Random | None = None) -> None:
@@ -98,18 +97,18 @@ class FaultProxy:
 
     @property
     def url(self) -> str:
-        """Where clients find it."""
+        """The URL that clients connect to."""
         return f"kittiwake://127.0.0.1:{self.port}"
 
     @property
     def alive(self) -> int:
-        """How many connections pass something."""
+        """The number of connections that still forward data."""
         return sum(not relay.silent and not relay.client.lost for relay in self._relays)
 
-    # Acts --------------------------------------------------------------------------------------------------------
+    # Faults
 
     def heal(self) -> None:
-        """Clear the settings, and what was ordered for connections to come. What is silent stays it."""
+        """Clear the settings and cancel scheduled faults. Half-open connections stay half-open."""
         self.up.clear()
         self.down.clear()
         self._cuts.clear()
@@ -121,49 +120,49 @@ class FaultProxy:
             relay.end()
 
     def cut(self, *, up: int | None = None, down: int | None = None) -> None:
-        """Reset one connection to come after so many bytes; called several times, one each, in this order."""
+        """Reset a future connection after this many bytes. Each call applies to one connection, in order."""
         self._cuts.append((up, down))
 
     def go_silent(self) -> None:
-        """Swallow all that comes on the connections that there are, their ends as well."""
+        """Make the current connections half-open: discard their data and do not propagate closes."""
         for relay in self._relays:
             relay.silent = True
 
     def hold(self) -> None:
-        """Keep back what clients send on the connections that there are, for `deliver_late`."""
+        """Buffer client data on the current connections for `deliver_late`."""
         for relay in self._relays:
             relay.up.held = bytearray() if relay.up.held is None else relay.up.held
 
     def deliver_late(self) -> None:
-        """Reset the clients of connections that are held, and deliver what they said behind the next first frame."""
+        """Reset held clients, and forward their buffered data after the next connection's first frame."""
         for relay in list(self._relays):
             if relay.up.held is not None:
                 self._late.append(relay)
                 relay.client.abort()
 
     def replay(self, count: int, only: Callable[[bytes], bool] = lambda body: True) -> int:
-        """Say the last frames again, behind the first frame of the next connection; return how many there are.
+        """Resend the last `count` frames after the next connection's first frame, and return their number.
 
-        only: which; given a frame's body.
+        `only` selects frames by their body.
         """
         chosen = [frame for frame in self._recent if only(frame[_LENGTH.size :])]
         self._replay = chosen[-count:] if count else []
         return len(self._replay)
 
-    # For the relays ----------------------------------------------------------------------------------------------
+    # Callbacks from relays
 
     def began(self, relay: _Relay) -> tuple[int | None, int | None]:
-        """A connection begins; return where it is to be cut."""
+        """Register a new connection. Return the byte counts (up, down) at which to reset it."""
         self.accepted += 1
         self._relays.add(relay)
         return self._cuts.popleft() if self._cuts else (None, None)
 
     def ended(self, relay: _Relay) -> None:
-        """Both its ends are closed."""
+        """Unregister a connection once both its sockets are closed."""
         self._relays.discard(relay)
 
     def said(self, frame: bytes, *, first: bool) -> bytes:
-        """A whole frame has gone from client to server; return what is to follow it."""
+        """Record a frame from a client, and return any bytes to inject after it."""
         if not first:
             self._recent.append(frame)
             return b""
@@ -175,7 +174,7 @@ class FaultProxy:
 
 
 class _End(asyncio.Protocol):
-    """One of the two sockets of a connection."""
+    """One of the two sockets of a proxied connection."""
 
     def __init__(self, relay: _Relay) -> None:
         self._relay = relay
@@ -200,7 +199,7 @@ class _End(asyncio.Protocol):
             self.transport.write(data)
 
     def abort(self) -> None:
-        """Close with a reset, where it is a socket."""
+        """Abort the transport, with a TCP reset if it is a real socket."""
         if self.transport is None or self.lost:
             return
         own: socket.socket | None = self.transport.get_extra_info("socket")
@@ -211,7 +210,7 @@ class _End(asyncio.Protocol):
 
 
 class _Relay:
-    """One connection: two ends, two ways."""
+    """A proxied connection: the client socket, the server socket and both directions of traffic."""
 
     def __init__(self, proxy: FaultProxy) -> None:
         self.proxy = proxy
@@ -224,7 +223,7 @@ class _Relay:
         self._ending = False
 
     def begin(self) -> None:
-        """A client is there: open the other side, and pass bytes."""
+        """Open the upstream connection for a new client and start forwarding."""
         self.up.cut_after, self.down.cut_after = self.proxy.began(self)
         self._tasks = [asyncio.create_task(self._open()), asyncio.create_task(self.down.run())]
 
@@ -240,11 +239,11 @@ class _Relay:
         await self.up.run()
 
     def way_from(self, end: _End) -> _Way:
-        """Return the way that begins at this end."""
+        """Return the direction of traffic that reads from this socket."""
         return self.up if end is self.client else self.down
 
     def end_lost(self) -> None:
-        """One end is closed: the other one closes, when what is on its way has arrived; not if nobody is to know."""
+        """Propagate one socket's close after pending data, unless the connection is half-open or held."""
         if self.client.lost and (self.server.lost or self.server.transport is None):
             self._gone()
         elif self.silent or self in self.proxy._late:
@@ -255,7 +254,7 @@ class _Relay:
             self.down.close()
 
     def arrive_late(self) -> None:
-        """Send the server what was held, and let that be the end."""
+        """Send the buffered data to the server, then close the upstream direction."""
         held, self.up.held = self.up.held, None
         if held:
             self.server.write(bytes(held))
@@ -277,12 +276,12 @@ class _Relay:
         self.proxy.ended(self)
 
     async def over(self) -> None:
-        """Wait until nothing of it runs."""
+        """Wait for the forwarding tasks to finish."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
 class _Way:
-    """One direction of a connection. held: what was kept back, from `hold` on. cut_after: bytes, then a reset."""
+    """One direction of a connection. It buffers into `held` after `hold`, and resets after `cut_after` bytes."""
 
     def __init__(self, relay: _Relay, target: _End, settings: Settings, *, watch: bool) -> None:
         self._relay = relay
@@ -292,7 +291,7 @@ class _Way:
         self._more = asyncio.Event()
         self._closing = False
         self._free_at = 0.0
-        """When the piece before has arrived: none overtakes another."""
+        """The delivery time of the previous chunk, which keeps chunks in order."""
         self._watch = watch
         self._partial = bytearray()
         self._first = True
@@ -301,7 +300,7 @@ class _Way:
         self.cut_after: int | None = None
 
     def feed(self, data: bytes) -> None:
-        """Bytes have come in."""
+        """Queue received bytes for forwarding."""
         if self._relay.silent:
             return
         if self.held is not None:
@@ -311,12 +310,12 @@ class _Way:
         self._more.set()
 
     def close(self) -> None:
-        """Nothing more comes in."""
+        """Mark the end of the input."""
         self._closing = True
         self._more.set()
 
     async def run(self) -> None:
-        """Pass bytes on until the end."""
+        """Forward queued bytes until the connection closes."""
         loop = asyncio.get_running_loop()
         settings = self._settings
         while True:
@@ -344,7 +343,7 @@ class _Way:
                     return
 
     def _pass(self, piece: bytes) -> bool:
-        """Write a piece; return whether the connection goes on."""
+        """Write a chunk, and return whether the connection stays open."""
         if self._relay.silent:
             return True
         room = None if self.cut_after is None else self.cut_after - self._passed
@@ -355,12 +354,12 @@ class _Way:
         for part in self._watched(piece) if self._watch else (piece,):
             self._target.write(part)
         if is_cut:
-            # What was written is to arrive before the reset does: it overtakes what lies in a sending buffer.
+            # Delay the reset, which would otherwise discard data that is still in the send buffer.
             asyncio.get_running_loop().call_later(0.01, self._relay.end)
         return not is_cut
 
     def _watched(self, piece: bytes) -> Iterator[bytes]:
-        """Cut the piece where frames end, and put in what is to follow them, each when what is before it is written."""
+        """Split a chunk at frame boundaries, and lazily yield any bytes to inject after each frame."""
         partial = self._partial
         while piece:
             needs = _LENGTH.size if len(partial) < _LENGTH.size else _LENGTH.size + _LENGTH.unpack_from(partial)[0]

@@ -1,9 +1,9 @@
-"""A publisher in a process of its own, that a test may kill at any moment.
+"""A publisher subprocess that a test can kill at any moment.
 
     python -m tests.faults.publisher URL CLIENT_ID INSTANCE FIRST_SEQUENCE LAST
 
-Publishes {"n": number} for FIRST_SEQUENCE to LAST, some at a time; writes a line for each number that everything up to
-is acknowledged, as soon as it knows; ends when all are.
+It publishes {"n": number} for FIRST_SEQUENCE to LAST, with several in flight. It prints each cumulative acknowledgement
+immediately, and exits when everything is acknowledged.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ AT_A_TIME = 40
 
 
 async def publish(url: str, client_id: str, instance: int, first: int, last: int) -> None:
-    """Publish; say how far it has got."""
+    """Publish the numbers `first` to `last`, printing the highest one acknowledged so far."""
     told = first - 1
     async with connect(url, client_id=client_id, instance=instance, first_sequence=first) as client:
         tasks: set[asyncio.Task[None]] = set()

@@ -1,4 +1,4 @@
-"""Rules at work on a real cluster, and what they have to tell whatever happens to it."""
+"""A workload of alarm rules for live clusters, with the results expected despite any faults."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ RULES = (
     "exists freezer then when temp > 0 lasting 1s silent 2s per freezer",
 )
 TRUCKS = 16
-"""Of each publisher."""
+"""The number of trucks per publisher."""
 
 
 class Fleet:
-    """Trucks that publish without a stop, and freezers that fail: each says once that it is warm, and nothing more."""
+    """Simulates trucks that publish continuously, and failing freezers that report one warm reading and go silent."""
 
     def __init__(self) -> None:
         self.temps: dict[str, list[int]] = defaultdict(list)
@@ -27,7 +27,7 @@ class Fleet:
         self.done = False
 
     async def drive(self, client: Client) -> None:
-        """Publish until `done`, several readings at a time, so that some are underway at any fault."""
+        """Publish batches of readings until `done`, so that some are in flight during any fault."""
         rng = random.Random(client.client_id)
         while not self.done:
             made = [(f"{client.client_id}-{rng.randrange(TRUCKS)}", rng.randrange(11)) for _ in range(3)]
@@ -37,12 +37,12 @@ class Fleet:
             await asyncio.sleep(0.01)
 
     async def fail_freezer(self, client: Client) -> None:
-        """Begin two alarms that the clock has to bring."""
+        """Publish one warm reading, which triggers two timer-based alarms."""
         self.freezers += 1
         await client.publish({"freezer": self.freezers, "temp": 5})
 
     def expected(self) -> dict[tuple[int, object], list[object]]:
-        """Return, by rule and key, what is to be told of everything that was published so far."""
+        """Return the expected results for everything published so far, by rule and key."""
         found = defaultdict(list, {(2, freezer): ["entered", "silent"] for freezer in range(1, self.freezers + 1)})
         for truck, temps in self.temps.items():
             is_warm, total = False, 0
@@ -56,13 +56,13 @@ class Fleet:
 
 
 class Dispatcher:
-    """A subscriber of the RULES. told: as `Fleet.expected` returns it."""
+    """Subscribes to RULES and collects results in `told`, in the format of `Fleet.expected`."""
 
     def __init__(self) -> None:
         self.told: dict[tuple[int, object], list[object]] = defaultdict(list)
 
     async def read(self, group) -> None:
-        """Note what comes; its numbers have no gap and no double."""
+        """Record results, asserting that their sequence numbers have no gaps or duplicates."""
         numbers = [0] * len(RULES)
         async for one in group:
             rule = group.ids.index(one.subscription_ids[0])
@@ -71,7 +71,7 @@ class Dispatcher:
             self.told[rule, one.per].append(one.attributes.get("total", one.what))
 
     async def check(self, fleet: Fleet) -> None:
-        """Wait for all that is due so far, and compare."""
+        """Wait for all results expected so far, and assert that the received ones match."""
         due = fleet.expected()
         await eventually(lambda: all(len(self.told.get(key, ())) >= len(told) for key, told in due.items()))
         expected = fleet.expected()

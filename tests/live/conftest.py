@@ -1,4 +1,4 @@
-"""Clusters for the live tests. A start takes seconds, so there are two for all of them, up at the same time."""
+"""Two clusters that run side by side and are shared by the live tests, because startup takes seconds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.live.processes import Up
 
 @pytest.fixture(scope="module", autouse=True)
 def _collected() -> Iterator[None]:
-    """What is left of Ray complains of its processes when it is collected: not within the test of somebody else."""
+    """Garbage-collect Ray's leftovers here, so that their ResourceWarnings do not fail an unrelated test."""
     yield
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
@@ -38,11 +38,11 @@ def large(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
 
 @pytest.fixture(scope="session")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
-    """One slice of each layer, on fixed ports, and who stands by; clients must be heard every second."""
+    """A cluster on fixed ports with one slice per layer, a spare process and a one-second client heartbeat."""
     up = Up(
         tmp_path_factory.mktemp("small"),
         name="small",
-        client_port={"port": free_ports(3) + 2},  # behind those of `large`, which may not be up yet
+        client_port={"port": free_ports(3) + 2},  # skip the ports of `large`, which may not be running yet
         timing={"client_heartbeat_ms": 1000},
         ray={"spares": 1},
         metrics={"port": 0},

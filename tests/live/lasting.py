@@ -1,4 +1,4 @@
-"""A cluster in this process that lasts for several tests, as its start takes long. Each test runs on its loop."""
+"""A cluster shared by several tests because startup is slow. The tests run on its event loop."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from actors.launch import Broker, launch
 from cluster.config import Config
 
 TEST_S = 400.0
-"""How long a test may take, so that one that hangs says where."""
+"""The timeout per test, so that a hanging test fails with a traceback."""
 
 
 class Lasting:
-    """A running cluster. `end` stops it before its time, for a test that is about its end."""
+    """A running, shared cluster. Tests of shutdown can stop it early with `end`."""
 
     def __init__(self, runner: asyncio.Runner, config: Config) -> None:
         self.config = config
@@ -36,7 +36,7 @@ class Lasting:
 
 @contextlib.contextmanager
 def lasting(config: Config) -> Iterator[Lasting]:
-    """Start a cluster; stop it afterwards."""
+    """Yield a running cluster, and stop it on exit."""
     with asyncio.Runner() as runner:
         made = Lasting(runner, config)
         try:

@@ -1,4 +1,4 @@
-"""The same readings by MQTT and by the SDK, to subscribers of both kinds, while a test changes the cluster."""
+"""Sends the same readings by MQTT and the SDK to subscribers of both kinds while a test changes the cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WAYS = ("mqtt", "sdk")
 
 @contextlib.asynccontextmanager
 async def device(port, name, got=None):
-    """Yield a paho client with a kept session, which reconnects by itself. got: takes what matches FILTER."""
+    """Yield a reconnecting paho client with a persistent session. It appends matches of FILTER to `got`."""
     client = paho.Client(paho.CallbackAPIVersion.VERSION2, name, clean_session=False)
     client.reconnect_delay_set(1, 1)
     granted = []
@@ -38,10 +38,10 @@ async def device(port, name, got=None):
 
 
 def published_after_release(log):
-    """Yield the packet identifiers for which paho's log has a PUBLISH behind the PUBREL.
+    """Yield the packet identifiers for which paho's log shows a PUBLISH after the PUBREL.
 
-    MQTT forbids that [4.3.3-6], and a broker must take it for a new message. paho 2.2 does it when PUBCOMP was lost and
-    its first attempt to reconnect fails.
+    MQTT forbids this [4.3.3-6], and a broker must treat it as a new message. paho 2.2 does it when PUBCOMP was lost and
+    its first reconnect attempt fails.
     """
     released = set()
     for line in log:
@@ -53,9 +53,9 @@ def published_after_release(log):
 
 @contextlib.asynccontextmanager
 async def mixed_traffic(broker, mqtt_port):
-    """Publish all the while, and check in the end that everybody has all that matches.
+    """Publish in the background, and on exit check that each subscriber received every match.
 
-    Both publishers and one MQTT subscriber are at connection point 1, which may be killed.
+    Both publishers and one MQTT subscriber use connection point 1, which the test may kill.
     """
     got = {"sdk": [], "mqtt at 0": [], "mqtt at 1": []}
     sent, log, by_packet_id = [], [], {}
@@ -94,7 +94,7 @@ async def mixed_traffic(broker, mqtt_port):
     sent_twice = {by_packet_id[packet_id] for packet_id in published_after_release(log)}
     for name, found in got.items():
         assert set(found) == expected, name
-        # What the SDK publishes has QoS 1, so it may come twice to the subscriber that has lost its connection.
+        # SDK publications have QoS 1, so the subscriber that lost its connection may receive duplicates.
         once = [one for one in found if name != "mqtt at 1" or one[0] == "mqtt"]
         assert {one for one, count in Counter(once).items() if count > 1} <= sent_twice, name
     print(f"{len(sent)} readings each way, {len(expected)} notifications for each subscriber")

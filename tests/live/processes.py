@@ -1,4 +1,4 @@
-"""Processes as the live tests start them, above all `kittiwake up`, and what can be seen of them from outside."""
+"""Starts, inspects and stops subprocesses for the live tests, mainly `kittiwake up`."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from cluster.config import Timing
 
 COMMAND = [str(Path(sys.executable).with_name("kittiwake"))]
 PATIENCE_S = 120.0
-"""How long a test waits for what takes seconds on a quiet machine. It is no claim of speed."""
+"""A generous timeout for steps that take seconds on an idle host. It is not a performance target."""
 BENCHMARK_S = 300.0
-"""After so long a benchmark is ended with all its processes, and the test shows the end of its output."""
+"""The timeout after which a benchmark's process tree is killed and the end of its output is shown."""
 PATIENT = Timing(role_lost_ms=10_000)
-"""A machine that runs other tests as well may let a process wait. Those that die are told of at once all the same."""
+"""A long failure timeout, since a busy host can stall processes. Crashes are still detected immediately."""
 TAIL = 5000
-"""How much of each output a failure shows, from its end, in characters."""
+"""How many trailing characters of each output stream a failure shows."""
 
 
 def wait_for(condition: Callable[[], object], what: str | Callable[[], str]) -> None:
@@ -42,24 +42,24 @@ def wait_for(condition: Callable[[], object], what: str | Callable[[], str]) -> 
 
 
 async def eventually(condition: Callable[[], object]) -> None:
-    """Look until the condition holds, on the loop; fail after PATIENCE_S."""
+    """Poll asynchronously until the condition holds; fail after PATIENCE_S."""
     async with asyncio.timeout(PATIENCE_S):
         while not condition():
             await asyncio.sleep(0.02)
 
 
 def lives(pid: int) -> bool:
-    """Tell whether there is such a process, and it is no zombie."""
+    """Return whether the process exists and is not a zombie."""
     return started_at(pid) is not None
 
 
 def parent(pid: int) -> int:
-    """Return the pid of the process that made this one: the raylet of its node."""
+    """Return the parent's pid. For a Ray actor, the parent is its node's raylet."""
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
 def tree(pid: int) -> dict[int, str]:
-    """Return the descendants of one of our own processes: pid -> when it started."""
+    """Return the start time of each descendant of a process, by pid."""
     return {child: start for child in with_descendants([pid])[1:] if (start := started_at(child)) is not None}
 
 
@@ -87,10 +87,10 @@ def _kill(family: Mapping[int, str]) -> None:
 def printed(
     command: Sequence[str], *, environment: Mapping[str, str] | None = None, timeout_s: float = BENCHMARK_S
 ) -> str:
-    """Run a command to its end and return what it printed.
+    """Run a command to completion and return its output.
 
-    When its exit status is not 0, or it takes too long (then it is killed, with its descendants), the test fails with
-    the end of all that it has said.
+    On a nonzero exit status or a timeout, fail the test with the end of the output. A timeout also kills the process
+    tree.
     """
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=err, env=environment)
@@ -110,35 +110,35 @@ def printed(
 
 
 class Up:
-    """A cluster that runs as `kittiwake up --config`, as PATIENT as others. endpoints: as it printed them."""
+    """A cluster run by a `kittiwake up --config` subprocess, with the long failure timeout of PATIENT."""
 
     def __init__(self, directory: Path, **config: Any) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self.config_path = directory / "config.yaml"
         timing = {"role_lost_ms": PATIENT.role_lost_ms, **config.pop("timing", {})}
-        # JSON is YAML.
+        # JSON is valid YAML.
         self.config_path.write_text(json.dumps({"data_directory": str(directory / "data"), "timing": timing, **config}))
         self.process: subprocess.Popen[bytes] | None = None
         self.family: dict[int, str] = {}
 
     @property
     def stdout(self) -> str:
-        """What it has printed so far."""
+        """The process's standard output so far."""
         return (self._directory / "out").read_text()
 
     @property
     def stderr(self) -> str:
-        """What it has said so far."""
+        """The process's standard error so far."""
         return (self._directory / "err").read_text()
 
     @property
     def endpoints(self) -> list[str]:
-        """The URLs that it printed; Ray prints there as well what it thinks of processes that are killed."""
+        """The client URLs on stdout, without Ray's messages about killed processes."""
         return [line for line in self.stdout.splitlines() if line.startswith("kittiwake://")]
 
     def start(self) -> Up:
-        """Start it and wait until it is up."""
+        """Start the cluster and wait until it is ready."""
         self.begin()
         wait_for(lambda: "Ctrl-C ends it" in self.stderr or self.ended, lambda: f"not up: {self.stderr[-TAIL:]}")
         assert not self.ended, f"it ended: {self.stderr}"
@@ -147,7 +147,7 @@ class Up:
         return self
 
     def begin(self) -> None:
-        """Start it."""
+        """Start the process without waiting for the cluster to be ready."""
         with (self._directory / "out").open("wb") as out, (self._directory / "err").open("wb") as err:
             self.process = subprocess.Popen(
                 [*COMMAND, "up", "--config", str(self.config_path)], stdout=out, stderr=err, stdin=subprocess.DEVNULL
@@ -155,11 +155,11 @@ class Up:
 
     @property
     def ended(self) -> bool:
-        """It has ended."""
+        """Whether the process has exited or was never started."""
         return self.process is None or self.process.poll() is not None
 
     def stop(self, number: int) -> int:
-        """Send it a signal and return its exit code."""
+        """Send the process a signal, wait for it to exit, and return its exit code."""
         assert self.process is not None
         self.family |= tree(self.process.pid)
         self.process.send_signal(number)
@@ -167,7 +167,7 @@ class Up:
         return int(self.process.returncode)
 
     def left_over(self) -> list[str]:
-        """Return the command lines of processes of its tree that still run."""
+        """Return the command lines of the cluster's processes that are still running."""
         lines = []
         for pid, start in self.family.items():
             if started_at(pid) == start:
@@ -180,7 +180,7 @@ class Up:
         return lines
 
     def assert_gone(self) -> None:
-        """Every process of its tree ends, soon."""
+        """Wait for all of the cluster's processes to exit; fail on timeout."""
         wait_for(lambda: not self.left_over(), lambda: f"still running: {self.left_over()}")
 
     def status(self) -> tuple[int, dict[str, Any]]:
@@ -195,7 +195,7 @@ class Up:
         return done.returncode, json.loads(done.stdout) if done.stdout else {}
 
     def kill(self) -> None:
-        """Kill all of it at once, as when the power fails: every process of its tree, and wait until they are gone."""
+        """Simulate a power failure: kill all of the cluster's processes at once and wait for them to exit."""
         assert self.process is not None
         self.family |= tree(self.process.pid)
         self.process.kill()
@@ -204,7 +204,7 @@ class Up:
         self.assert_gone()
 
     def kill_everything(self) -> None:
-        """For a test that failed: end what is left of our own tree, by pid."""
+        """Clean up after a failed test by stopping the cluster's remaining processes."""
         if self.process is not None and self.process.poll() is None:
             self.family |= tree(self.process.pid)
             self.process.send_signal(signal.SIGINT)

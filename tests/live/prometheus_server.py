@@ -1,4 +1,4 @@
-"""A real Prometheus on this machine, for a test: the committed configuration, on other ports and more often."""
+"""Runs a local Prometheus with the repository's configuration, but other ports and shorter intervals."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Publishers and subscribers on a real cluster, and whether everybody got what was due.
+"""Background traffic for live clusters, with a check of the delivery guarantees.
 
-What was published is remembered, and filters are evaluated on it afterwards: each subscriber must have got exactly
-what matches, once, in each publisher's order.
+Publications are recorded and the filters are evaluated on them afterwards. Each subscriber must have received exactly
+the matching ones, once each and in publisher order.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _numbers = itertools.count()
 
 
 class Traffic:
-    """Publishers, and subscribers that keep all they get; one more client subscribes, publishes, and takes it back.
+    """Publishers, subscribers, and one client that repeatedly subscribes, publishes and unsubscribes.
 
-    published: by publisher, in order. got: by subscriber. round_trips: of that client.
+    `published` is indexed by publisher, `got` by subscriber. `round_trips` counts that one client's cycles.
     """
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class Traffic:
             into.append(notification)
 
     async def go_round(self, client: Client) -> None:
-        """What is subscribed to holds as soon as that is acknowledged, and not any more once it is taken back."""
+        """Check repeatedly that subscribing and unsubscribing take effect as soon as they are acknowledged."""
         while not self.done:
             number = self.round_trips
             subscription = await client.subscribe(f"trip == {number}")
@@ -95,10 +95,10 @@ class Traffic:
 
 @contextlib.asynccontextmanager
 async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> AsyncIterator[Traffic]:
-    """Have traffic; at the end all that is due must arrive, and nothing else.
+    """Run background traffic, and on exit check that exactly the expected notifications arrived.
 
-    publish_at: the place of the endpoint that publishers alone use, and may lose; the others use the first one. Without
-    it all endpoints are used, and no connection may be lost.
+    With `publish_at`, publishers use the endpoint at that index and may be disconnected, while other clients use the
+    first endpoint. Without it, all endpoints are used and no connection may be lost.
     """
     made = Traffic()
     life = next(_numbers)
@@ -120,7 +120,7 @@ async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> Asyn
         try:
             yield made
             async with asyncio.timeout(PATIENCE_S):
-                while made.round_trips <= 10 or min(map(len, made.got)) <= 100:  # there is to be traffic
+                while made.round_trips <= 10 or min(map(len, made.got)) <= 100:  # wait for a minimum of traffic
                     assert not any(task.done() for task in [*sending, *reading]), "somebody gave up"
                     await asyncio.sleep(0.02)
             assert not any(task.done() for task in [*sending, *reading]), "somebody gave up"
@@ -130,7 +130,7 @@ async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> Asyn
             async with asyncio.timeout(PATIENCE_S):
                 while not all(len(made.got[place]) >= len(wanted[place]) for place in range(SUBSCRIBERS)):
                     await asyncio.sleep(0.02)
-            await asyncio.sleep(0.2)  # for doubles
+            await asyncio.sleep(0.2)  # give duplicates time to arrive
         finally:
             for task in [*sending, *reading]:
                 task.cancel()

@@ -1,8 +1,7 @@
-"""A disk that dies: it keeps what is written and what is durable apart, and can be copied before any operation.
+"""A simulated disk for crash tests. It separates written from synced data, and can be copied before any operation.
 
-A power cut leaves of each file what was synced, and of what was written after that nothing, some, or all, torn at any
-byte; of names, those that their folder's last sync knew, and later changes in their order up to some point.
-The end of a process alone loses nothing.
+A power cut keeps each file's synced bytes and a random, possibly torn part of later writes. It keeps directory entries
+as of the last directory sync, plus a random prefix of later changes. A process crash loses nothing.
 """
 
 from __future__ import annotations
@@ -15,26 +14,26 @@ from dataclasses import dataclass, field
 
 
 class Dead(BaseException):
-    """The machine, or the process, has died. Not an Exception: nobody may live on."""
+    """A simulated crash of the host or process. It is a BaseException so that `except Exception` cannot catch it."""
 
 
 @dataclass
 class _Node:
-    """A file's bytes: as written, and how many of them are on disk."""
+    """A file's contents, as written (`data`) and as last synced (`synced`)."""
 
     data: bytearray = field(default_factory=bytearray)
     synced: bytes = b""
 
 
 class Disk:
-    """A folder in memory. operations: so far. full: nothing more fits.
+    """An in-memory directory tree that counts its operations.
 
-    broken: operations of this name fail with EIO.
+    Set `full` to simulate a full disk, or `broken` to the name of an operation that should fail with EIO.
     """
 
     def __init__(self) -> None:
         self.files: dict[str, _Node] = {}
-        self.durable: dict[str, _Node] = {}  # names as they are on disk
+        self.durable: dict[str, _Node] = {}  # synced directory entries
         self.pending: list[tuple[str, str, _Node | None]] = []  # (folder, name, node or None): not synced yet, in order
         self.operations = 0
         self.trace: list[str] = []
@@ -44,7 +43,7 @@ class Disk:
         self.before: Callable[[], None] | None = None  # called before each operation
 
     def copy(self) -> Disk:
-        """Return a disk that is in the same state, and goes its own way from here."""
+        """Return an independent copy of the disk."""
         nodes: dict[int, _Node] = {}
 
         def same(node: _Node) -> _Node:
@@ -76,7 +75,7 @@ class Disk:
             self.files[path] = node
         self.pending.append((path.rpartition("/")[0], path, node))
 
-    # As cluster.output.disk.Disk:
+    # The interface of cluster.output.disk.Disk:
 
     def create(self, path: str) -> File:
         self.step("create", path)
@@ -128,14 +127,14 @@ class Disk:
     def locked(self, path: str) -> Iterator[None]:
         yield
 
-    # What happens to it:
+    # Faults:
 
     def restart(self) -> None:
-        """The process has ended; what it has written is there."""
+        """Simulate a process crash: open files become invalid, and written data survives."""
         self.generation += 1
 
     def power_cut(self, rng: random.Random) -> None:
-        """The machine has ended."""
+        """Simulate a power failure, which loses a random part of the unsynced changes."""
         self.restart()
         self._settle(self.pending[: rng.randint(0, len(self.pending))])
         self.pending = []
@@ -143,7 +142,7 @@ class Disk:
         for node in {id(node): node for node in self.files.values()}.values():
             data, synced = bytes(node.data), node.synced
             if not data.startswith(synced):
-                synced = b""  # it was cut back since
+                synced = b""  # truncated since the last sync
             kept = bytearray(data[: rng.randint(len(synced), len(data))])
             if len(kept) > len(synced) and rng.random() < 0.5:
                 # Pages reach the disk in any order.
@@ -153,7 +152,7 @@ class Disk:
 
 
 class File:
-    """An open file of it; of a process that has ended it is dead."""
+    """An open file on the simulated disk. It becomes unusable after a simulated crash."""
 
     def __init__(self, disk: Disk, path: str, node: _Node) -> None:
         self._disk = disk
@@ -164,7 +163,7 @@ class File:
 
     def write(self, data: bytes) -> None:
         begin = len(self._node.data)
-        self._node.data += data[: len(data) // 2]  # it may die in the middle
+        self._node.data += data[: len(data) // 2]  # allow a crash in mid-write
         self.position = len(self._node.data)
         self._disk.step("write", self._path, self._generation)
         self._node.data[begin:] = data

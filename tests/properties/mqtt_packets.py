@@ -1,4 +1,4 @@
-"""Random MQTT packets, and the same packets as the mqtt5 package has them."""
+"""Generates random MQTT packets and converts them to the mqtt5 package's classes for comparison."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ IMPLIED = {
     "subscription_identifier_available": 1,
     "shared_subscription_available": 1,
 }
-"""Values that are never drawn: mqtt5 does not write them, as their absence means the same."""
+"""Default property values, which are never generated because mqtt5 omits them when encoding."""
 
 ALIASES = 10
 
 _HIGHEST = {BYTE: 1, TWO: 65535, FOUR: 2**32 - 1, VARIABLE: 2**28 - 1}
 
 _CONNACK_3 = (0x00, 0x84, 0x85, 0x86, 0x87, 0x88)
-"""All that a CONNACK of 3.1.1 can say."""
+"""The reason codes that an MQTT 3.1.1 CONNACK can express."""
 
 
 def draw_text(rng: random.Random, low: int = 0) -> str:
@@ -68,7 +68,7 @@ def draw_properties(kind: PacketType, rng: random.Random, *, to_server: bool = T
 
 
 def draw_packet(kind: PacketType, version: int, rng: random.Random, *, to_server: bool) -> Packet:
-    """Return a random packet that this version has."""
+    """Return a random packet that is valid in this MQTT version."""
     made: Any = getattr(packets, kind.name.capitalize() + "Packet")
     if kind in (PacketType.PINGREQ, PacketType.PINGRESP):
         return made()
@@ -162,7 +162,7 @@ def their_properties(properties: Properties) -> dict[str, Any]:
 
 
 def their_packet(packet: Any, kind: PacketType) -> Any:
-    """Return the same packet as mqtt5 has it, made field by field."""
+    """Convert a packet, field by field, to the mqtt5 package's class."""
     name = _THEIR_KINDS.get(kind.name, kind.name.capitalize())
     made = getattr(mqtt5, name + "Packet")
     if kind in (PacketType.PINGREQ, PacketType.PINGRESP):

@@ -1,4 +1,4 @@
-"""A whole cluster and MQTT clients that follow the standard, on a seeded schedule in which anything may break."""
+"""A seeded simulation of a cluster and standard-compliant MQTT clients, with fault injection."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from cluster.testing.assembly import Assembly
 
 
 class KeptClient:
-    """A client of MQTT 5 with a kept session. Like most, it subscribes again on each connection.
+    """An MQTT 5 client with a persistent session. Like most clients, it resubscribes on each connection.
 
-    to_publish: payloads that are to go out with QoS 2. got: (topic, payload) as its application gets them.
-    sending:    by packet identifier, the packet to send again. held: identifiers that wait for the broker's PUBREL.
-    up, down:   bytes on their way to the broker and from it; None is the broker's close.
+    to_publish: payloads to send with QoS 2. got: (topic, payload) pairs delivered to the application.
+    sending:    packets to retransmit, by identifier. held: identifiers awaiting the broker's PUBREL.
+    up, down:   bytes in flight to and from the broker; None means that the broker closed the connection.
     """
 
     reconnects = True
@@ -85,7 +85,7 @@ class KeptClient:
 
 
 class MqttWorld:
-    """The cluster, its clients and the time."""
+    """A simulated cluster, its MQTT clients and a virtual clock."""
 
     def __init__(self, seed, clients, mqtt=None):
         self.rng, self.clients = random.Random(seed), clients
@@ -104,7 +104,7 @@ class MqttWorld:
                 client.down.append(data)
 
     def step(self):
-        """Let one thing happen; return False if there was nothing but time."""
+        """Run one random event. Return False if none was pending and only time advanced."""
         assembly = self.assembly
         moves = [(assembly.deliver, *lane) for lane in assembly.lanes]
         moves += [(assembly.drain, peer) for peer in sorted(assembly.touched)]
@@ -148,7 +148,7 @@ class MqttWorld:
         self.run_until(lambda: self.now_ms >= end_ms)
 
     def run_until(self, condition, faults=()):
-        """Go on until the condition holds and nothing is on its way. faults: happen in order, at random moments."""
+        """Run until the condition holds and nothing is in flight, injecting `faults` in order at random times."""
         faults, deadline_ms = deque(faults), self.now_ms + 300_000
         while self.step() or faults or not condition():
             assert self.now_ms < deadline_ms, "what is owed does not come"
@@ -172,7 +172,7 @@ class MqttWorld:
         assembly.crash(peer, lambda count: self.rng.randint(0, count))
 
     def scale(self, **sizes):
-        """Ask for another size of a layer."""
+        """Request the given layer sizes, or a random size for a random layer."""
         layer = self.rng.choice(("connection_points", "connection_points", "access_points", "matchers", "exit_points"))
         self.assembly.request(
             OperatorRequest("scale", msgspec.json.encode(sizes or {layer: self.rng.choice((1, 1, 3))}))

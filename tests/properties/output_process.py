@@ -1,9 +1,9 @@
-"""A process that writes a slot's log as an exit point's does, until it is killed.
+"""A subprocess that writes matched output like an exit point until it is killed.
 
     python -m tests.properties.output_process DIRECTORY INCARNATION
 
-It goes on behind what is written, as a publisher does whose exit point comes again. It prints `a N` once publication N
-is appended, and `s N` once it is on disk.
+It resumes after the last publication in the log. It prints `a N` once publication N is appended, and `s N` once it is
+synced to disk.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def matched(first: int) -> Matched:
 
 
 def main(directory: str, incarnation: int) -> None:
-    """Write until somebody ends this."""
+    """Write rows until the process is killed."""
     firsts: dict[int, int] = {}
     known = threading.Condition()
 

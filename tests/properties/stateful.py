@@ -1,9 +1,8 @@
-"""How far the stateful machines go: few examples by default, many on request.
+"""Hypothesis settings for the stateful tests. Environment variables raise the small default limits:
 
     KITTIWAKE_EXAMPLES=1000 KITTIWAKE_STEPS=100 uv run pytest tests/properties/test_stateful.py
 
-By default the examples are the same every time; on request they are drawn anew, and a failure prints how to come back
-to it.
+Default runs are deterministic. Larger runs use new random examples, and a failure prints how to reproduce it.
 """
 
 from __future__ import annotations

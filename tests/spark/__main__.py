@@ -15,7 +15,7 @@ from tests.spark import kills
 
 
 def main() -> int:
-    """Run; returns the exit status."""
+    """Run the kill test and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.spark", description=__doc__)
     parser.add_argument("--kills", type=int, default=20)
     parser.add_argument("--seed", type=int, default=1)

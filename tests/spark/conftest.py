@@ -1,4 +1,4 @@
-"""One Spark for all tests of this folder, and the mark of those who use it."""
+"""Provides one shared Spark session, and marks the tests that use it."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""A streaming query is killed at chosen points while its log grows, is compacted and gets a new slot.
+"""Kills a streaming query at chosen points while its input log grows, is compacted and gains a slot.
 
-What the sink holds in the end must be the log's rows, each once. The points, seen from the files:
+In the end the sink must hold each row of the log exactly once. The kill points are detected from files:
 
-    planned     Spark has written down which offsets the batch has, and has not read them
-    writing     files of the batch are in the sink, and nobody counts them yet
-    in_sink     the sink counts the batch, and the checkpoint does not know
+    planned     Spark has recorded the batch's offsets but has not read them
+    writing     the sink has files of the batch but has not committed them
+    in_sink     the sink has committed the batch but the checkpoint has not
     any         a random moment
 """
 
@@ -34,7 +34,7 @@ WAIT_S = 300.0
 
 @dataclass
 class Outcome:
-    """What came of a run. at: the points at which the query was killed."""
+    """Row counts of one run. `at` lists the points at which the query was killed."""
 
     rows: int
     lost: int
@@ -56,7 +56,7 @@ class Folders:
         return {int(name.split(".")[0]) for name in os.listdir(folder) if name.split(".")[0].isdecimal()}
 
     def batches(self) -> tuple[set[int], set[int], set[int]]:
-        """Return the batches that are planned, that the sink counts, and that are done."""
+        """Return the ids of the batches that are planned, committed in the sink, and committed in the checkpoint."""
         return (
             self.numbers(self.checkpoint / "offsets"),
             self.numbers(self.sink / "_spark_metadata"),
@@ -67,7 +67,7 @@ class Folders:
         return sum(name.endswith(".parquet") for _, _, names in os.walk(self.sink) for name in names)
 
     def is_at(self, point: str, files: int) -> bool:
-        """Tell whether the query is at a point. files: in the sink, when the batch was planned."""
+        """Return whether the query is at a kill point. `files` is the sink's file count when the batch was planned."""
         planned, counted, done = self.batches()
         if point == "planned":
             return bool(planned - counted - done)
@@ -78,7 +78,7 @@ class Folders:
 
 @dataclass
 class Writer:
-    """Appends to the log, in a thread, until it is told to stop: three slots, the third only later."""
+    """Appends to the log from a thread until stopped. It starts with two slots and adds a third later."""
 
     folders: Folders
     rng: random.Random
@@ -97,7 +97,7 @@ class Writer:
             for turn in itertools.count():
                 if self.stopping.wait(self.rng.uniform(0.05, 0.3)):
                     return
-                # A query on a machine under load is slow: what waits for it stays about the same.
+                # Bound the backlog, because the query is slow on a busy host.
                 if sum(self.written) < 1000 + ROWS_MAX * max(self.folders.batches()[0], default=0):
                     self.write()
                 if turn % 5 == 4:
@@ -107,7 +107,7 @@ class Writer:
 
 
 def run(spark: SparkSession, folder: Path, kills: int, seed: int) -> Outcome:
-    """Kill the query `kills` times at points in turn; let it end in `spark`; compare."""
+    """Kill the query `kills` times, cycling through the kill points. Then finish it and compare sink and log."""
     rng = random.Random(seed)
     folders = Folders(folder / "log", folder / "checkpoint", folder / "sink")
     writer = Writer(folders, random.Random(seed + 1))
@@ -135,7 +135,7 @@ def run(spark: SparkSession, folder: Path, kills: int, seed: int) -> Outcome:
 
 
 def kill_at(folders: Folders, point: str, batches: int, rng: random.Random, log: Path) -> None:
-    """Run the query until it has done so many batches and is at the point, then SIGKILL it with all its processes."""
+    """Run the query for `batches` batches, then kill its process tree when it reaches the kill point."""
     with log.open("wb") as output:
         process = subprocess.Popen(
             [sys.executable, "-m", "tests.spark.query", folders.log, folders.checkpoint, folders.sink],

@@ -1,4 +1,4 @@
-"""A small log for the jobs' tests, written by the real writer, and the rows as plain Python."""
+"""Test data for the Spark jobs: a small log produced by the real writer, and its rows as Python objects."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SUBSCRIPTIONS = {(1 << 20) + 0: "alarm", (2 << 20) + 0: "lab", (2 << 20) + 7: "l
 
 @dataclass(frozen=True)
 class Reading:
-    """What a publication says; time is the end of the hour."""
+    """One station's measurement. `time` is the end of the measured hour."""
 
     station: str
     quantity: str
@@ -50,7 +50,7 @@ def city(hours: int = 72, seed: int = 1) -> list[Reading]:
 
 
 def matches(reading: Reading) -> list[int]:
-    """Return the subscriptions that want a reading: of none, one and several."""
+    """Return the ids of the subscriptions that match a reading; there may be none or several."""
     alarm, lab, lab_too, _ = SUBSCRIPTIONS
     holds = {
         alarm: reading.quantity == "no2" and reading.value > 80,

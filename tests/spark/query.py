@@ -19,29 +19,28 @@ QUICK = {
     "spark.sql.codegen.factoryMode": "NO_CODEGEN",
     "spark.sql.adaptive.enabled": "false",
 }
-"""Short queries over few rows: to compile, by Spark or by the JVM's second compiler, takes longer than they do, and a
-garbage collector with threads of its own only gets in the way. That Spark's expressions come to the same interpreted is
-for Spark's own tests.
+"""Spark settings for short queries over few rows. Code generation, the JVM's optimizing compiler and parallel garbage
+collection cost more than they save here. The tests assume that interpreted expressions give the same results.
 """
 
 
 def start(
     spark: SparkSession, log: Path, checkpoint: Path, sink: Path, rows_max: int = ROWS_MAX, **trigger: object
 ) -> StreamingQuery:
-    """Start the query: micro-batches of so many rows at most into Parquet files."""
+    """Start a query that copies the log to Parquet files in micro-batches of at most `rows_max` rows."""
     frame = spark.readStream.format("kittiwake").option("maxOffsetsPerTrigger", rows_max).load(str(log))
     writer = frame.writeStream.format("parquet").option("checkpointLocation", str(checkpoint))
     return writer.trigger(**trigger).start(str(sink))  # type: ignore[arg-type]
 
 
 CAME_TOO_LATE = "failed to connect back"
-"""What Spark says if a query's Python process was not there in the 10 s that it gives it."""
+"""Spark's error text when a query's Python worker does not connect within 10 s."""
 
 
 def finish(begin: Callable[[], StreamingQuery]) -> None:
-    """Start a query and wait for its end; again if its Python process came too late, as on a machine under load.
+    """Run a query to completion, restarting it if its Python worker timed out on a busy host.
 
-    Nothing has been read then.
+    The restart is safe because the query has not read anything yet.
     """
     while True:
         try:

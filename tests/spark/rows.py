@@ -1,4 +1,4 @@
-"""Rows of matched output for the tests of Spark, and logs that hold them."""
+"""Builds rows and logs of matched output for the Spark tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STATIONS = ["Pza. de España", "Retiro", "Casa de Campo", "Sanchinarro"]
 
 
 def make_row(number: int, attributes: Mapping[str, Value], *, time_us: int = NOON_US, epoch: int = 1) -> Row:
-    """Return a row whose columns follow from its number; its offset is for the log to set."""
+    """Return a row whose columns are derived from `number`. The log assigns its offset later."""
     return Row(
         offset=0,
         epoch=epoch,
@@ -36,7 +36,7 @@ def make_row(number: int, attributes: Mapping[str, Value], *, time_us: int = NOO
 
 
 def reading(number: int, rng: random.Random) -> dict[str, Value]:
-    """Return attributes as of an air-quality station, with all types and some that are missing."""
+    """Return random air-quality attributes that cover all value types and missing values."""
     found: dict[str, Value] = {
         "station": STATIONS[number % len(STATIONS)],
         "no2": rng.choice([rng.uniform(0, 200), rng.randrange(200)]),
@@ -65,7 +65,7 @@ def append(path: Path, slot: int, rows: list[Row]) -> list[Segment]:
 
 
 def compact(path: Path, slot: int) -> None:
-    """Merge all small neighbours of a slot, and remove their files without grace."""
+    """Merge a slot's adjacent small segments, and delete the old files without a grace period."""
     tidying = Tidying(_take_over(path, slot), TidySettings(grace_s=0))
     while tidying.step(0, everything=True):
         pass

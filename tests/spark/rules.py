@@ -2,9 +2,9 @@
 
     uv run --dev python -m tests.spark.rules FOLDER_WITH_MADRID_2017
 
-A durable client holds the rules, which go by the readings' own time. Meanwhile matchers go from 1 to 3 and back, and a
-slice of each layer dies; the slices are shells on one event loop, with real sockets and files. Afterwards Spark
-computes the same from the matched output. Days are those of UTC. The exit status is 1 if anything differs.
+A durable client subscribes to rules that use event time. During the replay, matchers scale from 1 to 3 and back, and
+one slice of each layer crashes. All slices share one event loop but use real sockets and files. Spark then computes the
+same results from the matched output. Days are in UTC. The exit status is 1 if anything differs.
 """
 
 import argparse
@@ -32,11 +32,11 @@ from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 
 DAY_S = 86_400
 LAST = "end of the replay"
-"""The station of two made-up readings behind the real ones. They close all windows, and each rule tells of them."""
+"""The station name of two sentinel readings that end the replay. They close all windows and trigger every rule."""
 
 
 class Comparison(NamedTuple):
-    """How many results the rule gave, how many Spark, and how many are missing or different in either."""
+    """The number of results from the rule, the number from Spark, and the number that are missing or differ."""
 
     rule: int
     spark: int
@@ -54,9 +54,9 @@ def rules(limit):
 
 
 def days_of(source):
-    """Yield (midnight, the readings of the day that ends then), each with its number as `value` too.
+    """Yield (midnight, the readings of the day that ends then), copying each measurement to `value`.
 
-    Of equal values Spark ranks the first station by name higher, and a rule the one that came last: hence the order.
+    The sort order makes ties agree: Spark prefers the first station by name, and a rule prefers the latest reading.
     """
     for day, found in itertools.groupby(source, lambda one: math.ceil(one["time"] / DAY_S)):
         by_station = sorted(found, key=lambda one: one["station"], reverse=True)
@@ -65,7 +65,7 @@ def days_of(source):
 
 
 async def collect(subscription):
-    """Return what a rule tells before the end of the replay, without what is flagged as delivered again."""
+    """Return a rule's results up to the end of the replay, skipping redelivered duplicates."""
     told = []
     async for one in subscription:
         if one.redelivered and one.number <= len(told):
@@ -79,7 +79,7 @@ async def collect(subscription):
 
 
 async def disturb(cluster, step):
-    """Scale to so many matchers, or let a slice of this layer die and wait for its successor."""
+    """Scale to `step` matchers or, if `step` names a layer, crash one of its slices and wait for recovery."""
     if isinstance(step, int):
         await cluster.admin.scale(matchers=step)
         return
@@ -91,7 +91,7 @@ async def disturb(cluster, step):
 
 
 async def replay(source, days, limit, folder):
-    """Return what each rule told, and the midnights at which the top ten were asked for."""
+    """Replay the readings. Return each rule's results and the midnights at which the top ten were requested."""
     output = OutputSettings(path=str(folder / "output"))
     config = Config(data_directory=str(folder), client_port=ClientPort(port=0), timing=PATIENT, output=output)
     steps = [3, MATCHER, ACCESS_POINT, EXIT_POINT, CONNECTION_POINT, 1]
@@ -107,7 +107,7 @@ async def replay(source, days, limit, folder):
             for number, (midnight, day) in enumerate(itertools.islice(days_of(source), days)):
                 publishing = asyncio.create_task(city.publish_many(day, ack="stored"))
                 if number in schedule:
-                    await asyncio.sleep(0.02)  # so that a part of the day is underway
+                    await asyncio.sleep(0.02)  # let part of the day's readings get in flight
                     await disturb(cluster, schedule[number])
                 await publishing
                 if day[-1]["time"] == midnight:
@@ -177,7 +177,7 @@ def compared(ours, theirs):
 
 
 def prove(spark, source, days, limit, folder):
-    """Return a Comparison for each rule. limit: of NO2 in an hour."""
+    """Return a Comparison for each rule. `limit` is the hourly NO2 threshold."""
     told, midnights = asyncio.run(replay(source, days, limit, folder))
     theirs = results_of_spark(spark, folder / "output", midnights, limit)
     return {name: compared(ours, theirs[name]) for name, ours in results_of_rules(told).items()}

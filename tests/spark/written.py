@@ -1,4 +1,4 @@
-"""A log with all that was published (`output.all`), as a matcher, an exit point and its writer make it."""
+"""Builds a log of all publications (`output.all`) with a real matcher, exit point and writer."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ACCESS = Peer(ACCESS_POINT, 0)
 
 
 def publish_all(folder: Path, rows: list[Row], subscription: int, text: str, client: str) -> None:
-    """Have rows' attributes published, as one publisher, to a matcher with one subscription; write what is released."""
+    """Publish the rows' attributes through a matcher with one subscription, and write the resulting output."""
     matcher, exit_point = Matcher(0, 1, CONFIG), ExitPoint(0, 1, CONFIG)
     disk = LocalDisk(folder)
     writer = SlotWriter(disk, disk, 0, Claim("run", 1))

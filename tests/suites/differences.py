@@ -19,7 +19,7 @@ REASONS = {
     r"connection/state: 5003007b87": "nobody publishes below $SYS; Mosquitto lets its bridges do so",
     r"test_subscribe_failure.*AssertionError": "it wants a topic forbidden to a client without a login",
 }
-"""A regular expression for `NAME: WHAT HAPPENED` -> the reason."""
+"""Maps a regular expression for `NAME: FAILURE` to the known reason for that failure."""
 
 
 def reason_for(failure: str) -> str:

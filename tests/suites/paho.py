@@ -1,4 +1,4 @@
-"""Paho's interoperability tests against any MQTT broker, each in a process of its own, as one of them may never end."""
+"""Runs Paho's interoperability tests against an MQTT broker, each in a subprocess because a test may hang."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ QUICKEST = (
     "client_test5.py test_user_properties",
     "client_test5.py test_assigned_clientid",
 )
-"""Those that are done first, each within 5 to 10 s on a busy machine; without those that want a broker with settings of
-their own, such as a topic that nobody may subscribe to."""
+"""The quickest tests, at 5 to 10 s each on a busy host. Tests that need special broker settings, such as a forbidden
+topic, are excluded.
+"""
 
-# The files take the broker's address from the command line, and then hand that line on to unittest, which refuses it.
-# Not -h for the host: they take it for --help, and end well without a test.
+# Paho's scripts read the broker address from argv and then pass argv to unittest, which rejects it. Avoid -h for the
+# host: they treat it as --help and exit successfully without running a test.
 DRIVER = """
 import runpy, sys, unittest
 path, host, port, name = sys.argv[1:]
@@ -41,7 +42,7 @@ runpy.run_path(path, run_name="__main__")
 
 
 class PahoTest(NamedTuple):
-    """One test of a file."""
+    """Identifies a Paho test by file and name."""
 
     path: Path
     name: str

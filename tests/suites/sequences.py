@@ -1,11 +1,11 @@
-"""Mosquitto's packet sequences against any MQTT broker: what is sent, what must come, and whether the connection ends.
+"""Runs Mosquitto's packet sequence tests against an MQTT broker, checking replies and disconnects.
 
 A file holds groups of tests; a test inherits `ver`, `connect` and `expect_disconnect` from its group. A packet is text:
 
-    82 r6 m1234 s1 'p' 01       hex; r and v: a length of variable size; H, k, m and s: 16 bits; L: 32 bits; i: 8 bits
+    82 r6 m1234 s1 'p' 01       hex; r and v: a variable-size length; H, k, m and s: 16 bits; L: 32 bits; i: 8 bits
 
-Packets are compared byte by byte, but for what each broker may choose: of CONNACK the flags and the reason count, of
-DISCONNECT the reason. A PUBLISH that the test expects later may come before an acknowledgement.
+Packets must match byte for byte, except that only the flags and reason code of CONNACK and the reason code of
+DISCONNECT are compared. A PUBLISH that the test expects later may arrive before an acknowledgement.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ FOLDER = "test/broker/data"
 LIMIT_S = 60.0
 """How long a test may take."""
 ANSWER_S = 2.0
-"""How long one answer may take, or the end of the connection."""
+"""The timeout for one reply or an expected disconnect."""
 CONNACK, DISCONNECT = 0x20, 0xE0
 PUBLISH = 3
-"""In the upper half of the first byte."""
+"""The PUBLISH packet type, stored in the high four bits of the first byte."""
 PING, PONG = b"\xc0\x00", b"\xd0\x00"
 BITS_16, TOKEN = "Hkms", re.compile(r"'[^']*'|\S+")
 
 
 @dataclass
 class Sequence:
-    """One test. connects: it begins with a login that is not written out. ends: the broker must close at last."""
+    """One test. If `connects`, it starts with an implicit CONNECT. If `ends`, the broker must disconnect at the end."""
 
     name: str
     version: int
@@ -47,7 +47,7 @@ class Sequence:
 
 
 class Failed(Exception):
-    """What a broker has done otherwise."""
+    """The broker's behaviour differed from what the test expects."""
 
 
 def read(folder: Path) -> Iterator[Sequence]:
@@ -63,7 +63,7 @@ def read(folder: Path) -> Iterator[Sequence]:
 
 
 def packet(text: str) -> bytes:
-    """Return the bytes of a packet in the notation above."""
+    """Encode a packet written in the notation of the module docstring."""
     out = b""
     for part in TOKEN.findall(text):
         kind, rest = part[0], part[1:]
@@ -83,7 +83,7 @@ def packet(text: str) -> bytes:
 
 
 def length(number: int) -> bytes:
-    """Return a number as MQTT's variable length, too large ones as well."""
+    """Encode an MQTT variable byte integer, allowing values above the protocol's maximum."""
     out = b""
     while True:
         number, low = divmod(number, 128)
@@ -109,9 +109,9 @@ def login(client: str, version: int) -> bytes:
 
 
 class Line:
-    """A connection to the broker. Everything that it waits for has an end.
+    """A connection to the broker on which every wait has a timeout.
 
-    publishes: the PUBLISH packets that are still expected. early: those of them that have come already.
+    `publishes` lists the expected PUBLISH packets, which may arrive ahead of their turn.
     """
 
     def __init__(self, address: tuple[str, int], deadline: float, publishes: Iterable[bytes] = ()) -> None:
@@ -177,7 +177,7 @@ class Line:
         self.expect(bytes([CONNACK, 2, 0, 0]), "a login that is accepted")
 
     def expect_end(self) -> None:
-        """Raise Failed unless the broker closes the connection; it may say why, by DISCONNECT or a login refused."""
+        """Raise Failed unless the broker closes the connection, optionally after DISCONNECT or a refusing CONNACK."""
         try:
             came = self.packet()
             if came[:1] == bytes([DISCONNECT]) or (came[:1] == bytes([CONNACK]) and came[3:4] != b"\0"):
@@ -189,7 +189,7 @@ class Line:
 
 
 def _meaning(data: bytes) -> bytes:
-    """Return of CONNACK and DISCONNECT what brokers may not choose, other packets whole."""
+    """Strip the broker-specific parts from CONNACK and DISCONNECT. Return other packets unchanged."""
     if data[:1] == bytes([CONNACK]):
         return data[:1] + data[2:4]
     if data[:1] == bytes([DISCONNECT]):
@@ -198,7 +198,7 @@ def _meaning(data: bytes) -> bytes:
 
 
 def publish(address: tuple[str, int], deadline: float, step: dict[str, Any]) -> None:
-    """Publish on a connection of its own, and wait until the broker has it."""
+    """Publish on a separate connection, and wait until the broker has received the message."""
     qos = step["qos"]
     with Line(address, deadline) as line:
         line.log_in("helper", 4)

@@ -1,4 +1,4 @@
-"""Tests in this folder may be `async def`. They share one event loop, and those that ask for it one browser."""
+"""Runs this folder's `async def` tests on one shared event loop, and provides a shared browser."""
 
 import asyncio
 import inspect

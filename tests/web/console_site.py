@@ -1,4 +1,4 @@
-"""The console of a cluster in this process, for tests."""
+"""Serves the web console for an in-process test cluster."""
 
 import asyncio
 import contextlib
@@ -57,7 +57,7 @@ class ServedConsole:
 
 @contextlib.asynccontextmanager
 async def console_of(folder):
-    """Yield a console. A client of its cluster is sent two notifications at once, and has a queue of four."""
+    """Yield a console for a cluster whose clients have a receive window of two notifications and a queue of four."""
     flow = {"receive_window": 2, "queue_messages": 4, "stall_ms": 600_000}
     config = config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "flow": flow})
     with pytest.MonkeyPatch.context() as patch:

@@ -1,4 +1,4 @@
-"""`kittiwake demo --stay` as a process, with a home folder of its own."""
+"""Runs `kittiwake demo --stay` as a subprocess with a separate home directory."""
 
 import asyncio
 import contextlib
@@ -28,7 +28,7 @@ class Demo:
         return self._log.read_text()
 
     async def said(self, pattern):
-        """Wait for a line of the demo's; return the match."""
+        """Wait until the demo's output matches the pattern, and return the match."""
         with contextlib.suppress(TimeoutError):
             await eventually(lambda: re.search(pattern, self.output) or self.process.poll() is not None)
         found = re.search(pattern, self.output)
@@ -39,7 +39,7 @@ class Demo:
         return (await self.said(r"the city: (\S+/)"))[1]
 
     async def interrupt(self):
-        """Send it SIGINT; return its exit code."""
+        """Send the demo SIGINT and return its exit code."""
         self.process.send_signal(signal.SIGINT)
         return await asyncio.to_thread(self.process.wait, PATIENCE_S)
 

@@ -19,11 +19,11 @@ RECORDER = """() => {
   });
   new MutationObserver(record).observe(document.body, { subtree: true, childList: true, characterData: true });
 }"""
-"""Has the page keep what it shows after each change, in `states`."""
+"""JavaScript that records the map's state in `states` after each change."""
 
 
 class MapOracle:
-    """Knows hourly readings, and when each was published."""
+    """Records hourly readings and their publication times, to check the states that the map displays."""
 
     def __init__(self):
         self._series = defaultdict(dict)
@@ -50,7 +50,7 @@ class MapOracle:
         return longest_s
 
     def due_since_s(self, state):
-        """Return when the first reading was published that a state does not show yet; infinity if there is none."""
+        """Return the publication time of the oldest reading missing from a map state, or infinity if none is."""
         shown = {station: time_s for station, time_s, _, _ in state["marks"]}
         due = [at for station, series in self._asked(state).items() for at in series if at > shown.get(station, 0)]
         return min(map(self._published_s.get, due), default=math.inf)

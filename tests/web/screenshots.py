@@ -28,7 +28,7 @@ FOR_REVIEW = {
 }
 KEPT_WIDTH = 1920
 RUSH_HOUR = "#map:has(.level-3)"
-AWAITED = {"alarms": ".alarms", "wall": "#map:has(.level-2)"}  # a wall goes on to ozone too soon to wait for red
+AWAITED = {"alarms": ".alarms", "wall": "#map:has(.level-2)"}  # the wall display switches to ozone before red appears
 
 
 async def take(browser, url, name, options, folder):
@@ -39,7 +39,7 @@ async def take(browser, url, name, options, folder):
         if name == "station":
             await page.locator(".row").first.click()
             await page.get_by_text("Show as a table").click()
-            await page.locator("details tbody tr").nth(7 * 24 - 4).wait_for()  # the history has the week
+            await page.locator("details tbody tr").nth(7 * 24 - 4).wait_for()  # wait for a week of history
             await page.get_by_text("Show as a table").click()
             await page.mouse.move(0, 0)
         await page.locator(".status.good").wait_for()
