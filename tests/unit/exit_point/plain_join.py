@@ -1,4 +1,4 @@
-"""The oracle for the exit point's join: a plain loop over every publication, client and matcher."""
+"""Reference implementation of the exit point's join: a plain loop over publications, clients and matchers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cluster.wire.columns import UINT32, UINT64, pack
 
 
 def plain_deliveries(runs, results, skipped, owed, new_tokens):
-    """Return what `deliveries` does, but for `can_wait`."""
+    """Return the same result as `deliveries`, without the `can_wait` flag."""
     found = {place: one for place, one in merge(results).items() if place not in skipped and one[1]}
     keep_one_member(runs, found, members_of(results))
     messages = _messages(runs, found, sorted(found), owed, lambda waiting: new_tokens([waiting])[0])
@@ -24,12 +24,12 @@ def plain_deliveries(runs, results, skipped, owed, new_tokens):
 def _messages(
     runs: list[Run], found: Found, places: Iterable[int], owed: list[Waiting], token: Callable[[Waiting], int]
 ) -> list[tuple[int, Deliver, int]]:
-    """Return for each connection point its slot, its message, and how many notifications are in it.
+    """Return (slot, Deliver message, notification count) for each connection point.
 
-    places: of the publications in `found`, ascending. owed: for each run, what will be acknowledged; it waits for each
-            of these messages. token: returns a new token for a run.
+    `places` lists the publication indices in `found`, ascending. `owed` holds each run's pending acknowledgement, which
+    waits for these messages. `token` allocates a token for a run.
     """
-    # Which run a publication is of: publications are ascending, so one walk along the runs suffices.
+    # Publication indices ascend, so one pass over the runs finds the run of each publication.
     outgoing: dict[int, Outgoing] = {}
     tokens: dict[int, int] = {}
     at, first = 0, 0
@@ -67,7 +67,7 @@ def _messages(
 
 
 class Outgoing:
-    """Gathers a Deliver for one connection point: publications in order, and for each client its notifications."""
+    """Builder of one connection point's Deliver message: ordered publications and each client's notifications."""
 
     __slots__ = ("clients", "last", "last_run", "payloads", "run", "runs", "sequence")
 

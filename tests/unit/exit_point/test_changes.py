@@ -1,4 +1,4 @@
-"""The exit point in a view change: nothing of the next epoch comes before what it must not overtake."""
+"""Tests that the exit point preserves delivery order across the two epochs of a view change."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ EXIT_POINTS = view(1, access_points=(0, 1), exit_points=(0, 1)), view(2, access_
 
 
 def moving(source: int, target: int, number: int = 0) -> str:
-    """Return the name of a publisher that has these exit points in the two views of EXIT_POINTS."""
+    """Return a publisher name that is routed to exit point `source` before the view change and `target` after it."""
     before, after = (one.exit_points for one in EXIT_POINTS)
     names = (f"p{number}" for number in range(10_000))
     return [
@@ -67,7 +67,7 @@ def moving(source: int, target: int, number: int = 0) -> str:
 
 
 class Bench:
-    """An exit point in a change of views, and what it delivered."""
+    """Test harness that drives an exit point through a view change and records its deliveries."""
 
     def __init__(
         self, views: tuple[View, View], slot: int = 0, *, prepared: bool = True, config: Config | None = None
@@ -84,7 +84,7 @@ class Bench:
         assert self.tell(COORDINATOR_PEER, prepare(self.after)) == []
 
     def tell(self, peer: Peer, message: Message) -> list[Instruction]:
-        """Hand a message over; return what is said but for deliveries."""
+        """Pass a message to the exit point and return the resulting instructions, except deliveries."""
         return self._taken(self.machine.handle(Received(peer, message)))
 
     def drain(self) -> list[Instruction]:
@@ -110,7 +110,7 @@ class Bench:
         found: Found | None = None,
         by: int | None = None,
     ) -> list[Instruction]:
-        """Results of all matchers of the epoch (or of matcher `by` alone) come."""
+        """Send the exit point a Result from every matcher of the epoch, or only from matcher `by`."""
         matchers = (self.before if epoch == 1 else self.after).matchers
         made = result(
             [one], HIT if found is None else found, sequence=sequence, access_point=access_point, expect=matchers
@@ -122,7 +122,7 @@ class Bench:
         return said
 
     def end(self, access_point: int, sequence: int = 1) -> list[Instruction]:
-        """All matchers of the former view say where the access point's stream ends."""
+        """Make every matcher of the old view report the end of the access point's stream."""
         said = []
         for matcher in self.before.matchers:
             said += self.tell(Peer(MATCHER, matcher), StreamEnd(1, access_point, sequence))
@@ -138,7 +138,7 @@ class Bench:
         return self.tell(Peer(CONNECTION_POINT, 0), Delivered(list(tokens)))
 
     def acknowledged(self) -> list[tuple[int, int]]:
-        """End the round; return (client, upto)."""
+        """End the round and return its acknowledgements as (client, highest acknowledged sequence)."""
         return [
             (client, upto)
             for one in self.drain()
@@ -217,7 +217,7 @@ def test_an_abort_goes_on_as_before() -> None:
 
 
 def test_where_access_points_change_everything_of_the_former_epoch_comes_first() -> None:
-    """A publisher that came by access point 0 comes by 1 or 2 now."""
+    """A publisher that was routed through access point 0 is now routed through access point 1 or 2."""
     bench = Bench(ACCESS_POINTS)
     bench.join(2, 2, 1, run("a", 2))
     bench.join(2, 1, 1, run("b", 1))

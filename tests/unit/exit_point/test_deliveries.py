@@ -1,4 +1,4 @@
-"""Both joins give the messages, tokens and outcomes of a plain loop."""
+"""Tests that both join implementations produce the same messages, tokens and outcomes as `plain_join`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def each_message_has_its_own_publications(monkeypatch):
 
 
 def random_member(rng, names):
-    """Members with one name are a durable session that moves. Some ask for results, and some may not receive all."""
+    """Return a random shared-group member. Equal names model a durable session that is moving."""
     result_filter = rng.choice(["", 'condition == "c"', 'condition == "c" and level == 2'])
     grant = rng.choice([None, GRANT]) if result_filter else None
     return GroupMember(rng.choice([7, 2**64 - 1]), rng.choice(names), rng.random() < 0.7, result_filter, grant)
@@ -54,7 +54,7 @@ def random_batch(rng, *, shared, most=6):
     for matcher in range(rng.choice([1, 1, 2, 4])):
         numbers = range(10 * matcher, 10 * matcher + 3)
         places = sorted(rng.sample(range(count), rng.choice([count, rng.randint(0, count)])))
-        least, most_hits = rng.choice([0, 1, 1]), rng.choice([1, 3])  # no client: all is written to the output
+        least, most_hits = rng.choice([0, 1, 1]), rng.choice([1, 3])  # 0 clients occur with `output.all`
         own = [sorted(rng.sample(clients, rng.randint(least, len(clients)))) for _ in places]
         hits = [rng.sample(numbers, rng.randint(1, most_hits)) for some in own for _ in some]
         ids = [subscription_id(client, number) for client in clients for number in numbers]
@@ -106,7 +106,7 @@ def test_large_batches_whose_sort_key_exceeds_a_word():
 
 
 def notifications(message):
-    """Return what the clients get of a message, and the tokens under which they do."""
+    """Return the per-client notifications in a Deliver message, with their delivery tokens."""
     run, sequence = unpack(UINT32, message.run), unpack(UINT64, message.sequence)
     payloads = cut(message.payload, unpack(UINT32, message.lengths))
     rows = [(message.runs[run[at]], sequence[at], payloads[at]) for at in unpack(UINT32, message.publication)]

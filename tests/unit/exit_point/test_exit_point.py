@@ -1,4 +1,4 @@
-"""The exit point: joins, order, once, and acknowledgements that mean it."""
+"""Tests of the exit point: joining matcher results, ordering, deduplication and acknowledgements."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def result(
     expect: tuple[int, ...] = (0,),
     rejected: list[tuple[int, str]] | None = None,
 ) -> Result:
-    """Return a Result. found: publication -> client -> its numbers; a publication's payload is its place's letter."""
+    """Build a Result. `found` maps publication index -> client -> subscription numbers. Payloads are letters."""
     found = found or {}
     rows = [(client, numbers) for place in sorted(found) for client, numbers in sorted(found[place].items())]
     return Result(
@@ -81,7 +81,7 @@ def result(
 
 
 class Bench:
-    """An exit point, what it handed over and what it acknowledged."""
+    """Test harness that drives an exit point and records its deliveries and acknowledgements."""
 
     def __init__(self) -> None:
         self.machine = ExitPoint(0, 1, Config())
@@ -112,7 +112,7 @@ class Bench:
         return out
 
     def tokens(self) -> list[tuple[int, int]]:
-        """Return (connection point, token) of the Delivers so far; they stay."""
+        """Return (connection point, token) for the Deliver messages sent so far, without consuming them."""
         return [
             (peer.slot, token)
             for peer, message in self.sent
@@ -121,7 +121,7 @@ class Bench:
         ]
 
     def acknowledged(self) -> list[tuple[int, int, list[tuple[int, str]]]]:
-        """End the round; return (client, upto, rejected) in order, each at the client's connection point."""
+        """End the round and return its acknowledgements in order, as (client, highest sequence, rejections)."""
         self.feed(Drained())
         out = []
         for peer, message in self.sent:
@@ -135,7 +135,7 @@ class Bench:
 
 
 def rows_of(message: Deliver) -> list[tuple[int, str, int, tuple[int, ...], bytes]]:
-    """Return (session, publisher, sequence, numbers, payload) per notification; check the columns on the way."""
+    """Validate the message and return (session, publisher, sequence, numbers, payload) per notification."""
     runs, sequences, lengths = unpack("I", message.run), unpack("Q", message.sequence), unpack("I", message.lengths)
     assert len(runs) == len(sequences) == len(lengths)
     assert list(runs) == sorted(runs)
@@ -332,7 +332,7 @@ def test_a_rejection_is_told_again_with_a_second_copy_and_counted_once() -> None
 
 
 def test_a_resent_publication_from_before_a_recovery_is_rejected_again() -> None:
-    """The connection point resends from 7 after the recovery. The client, which missed an acknowledgement, from 1."""
+    """After recovery the connection point resends from sequence 7, but the client missed an ack and resends from 1."""
     bench = Bench()
     bench.join(result([run(first=7)]))
     bench.join(result([run(count=7, client=OTHER_SESSION)], access_point=1, rejected=[(0, "bad"), (6, "now denied")]))
@@ -351,7 +351,7 @@ def test_rejections_of_several_runs_come_with_one_acknowledgement() -> None:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_any_interleaving_of_two_ways_delivers_each_once_and_in_order(seed: int) -> None:
-    """A publisher reconnects and sends the rest again through another access point; the copies race."""
+    """A publisher reconnects and retransmits through another access point, so duplicates race with the originals."""
     rng = random.Random(seed)
     bench = Bench()
     matchers = tuple(range(rng.randint(1, 3)))
@@ -381,7 +381,7 @@ def test_any_interleaving_of_two_ways_delivers_each_once_and_in_order(seed: int)
                 owner = run(first=at, count=size, client=client_key(0, way))
                 lane.append((matcher, result([owner], found, sequence=sequence, access_point=way, expect=matchers)))
             lanes.append(lane)
-    # No way may begin behind what is released, as no client skips what is not acknowledged: 1 to 5 are in the first.
+    # Deliver sequences 1 to 5 on the first route up front: a real client never skips unacknowledged publications.
     for lane in lanes[: len(matchers)]:
         while lane and lane[0][1].runs[0].first_sequence <= 5:
             bench.join(lane[0][1], lane[0][0])

@@ -1,4 +1,4 @@
-"""WrittenMarks: how far publishers are written, and which of what may come again matched nothing."""
+"""Tests of WrittenMarks: each publisher's last written sequence, and which resendable publications had no match."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def run(name: str, first: int, count: int, *, skipped: int = 0, since: int = 0, 
 
 
 def matched(runs: list[MatchedRun], *hits: dict[int, int]) -> Matched:
-    """Return a record. hits: per matcher, publication -> how many clients it is for; without payloads or numbers."""
+    """Build a record without payloads. `hits` has one dict per matcher: publication index -> number of clients."""
     rows = len({place for one in hits for place in one})
     return Matched(
         1,
@@ -96,7 +96,7 @@ def test_ranges_that_are_added_are_the_set_that_they_make() -> None:
 
 
 def test_marks_outlive_their_file() -> None:
-    """Whatever is appended and sealed, what can be read afterwards is what the records say."""
+    """After any sequence of appends and seals, the marks read back agree with the appended records."""
     rng = random.Random(3)
     disk, expected = Disk(), WrittenMarks()
     following = {"north": 1, "south": 1}

@@ -1,4 +1,4 @@
-"""The exit point writes what matched: before it hands over, once, and `stored` waits for the disk."""
+"""Tests that the exit point writes each match once, before delivery, and that `stored` acks wait for the disk."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ VIEW = view(connection_points=range(2), matchers=range(2), exit_points=(0, 1))
 
 
 class Bench:
-    """An exit point with an output, and what it asked for."""
+    """Test harness for an exit point with matched output enabled. It records the instructions emitted."""
 
     def __init__(self, config: Config = CONFIG) -> None:
         self.machine = ExitPoint(0, 1, config)
@@ -173,7 +173,7 @@ def test_where_all_is_written_no_room_is_told_for_what_matches_nothing() -> None
 
 
 def recovered(marks: WrittenMarks, config: Config = CONFIG) -> Bench:
-    """Return an exit point after a recovery with an output that says this."""
+    """Return an exit point that has recovered and read `marks` from its output."""
     bench = Bench(config)
     bench.told(COORDINATOR_PEER, Recover(2, list(VIEW.members), VIEW.owners, []))
     bench.told(COORDINATOR_PEER, Rebuild(2, []))
@@ -289,7 +289,7 @@ def test_no_room_is_told_to_those_who_asked() -> None:
 
 
 def test_the_output_is_not_read_until_every_exit_point_has_stopped_writing() -> None:
-    """A row that another exit point wrote after the read would be written twice. Rebuild says that all have stopped."""
+    """Reading before Rebuild could miss a row that another exit point is still writing, and so duplicate the row."""
     bench = Bench()
     bench.told(COORDINATOR_PEER, Recover(2, list(VIEW.members), VIEW.owners, []))
     assert not bench.take(ReadOutput)
@@ -309,7 +309,7 @@ def test_after_a_recovery_what_is_written_is_released_and_not_written_again() ->
     assert not bench.sent(Rebuilt)
     bench.feed(OutputMarks(WrittenMarks({("p", 1): 3})))
     assert bench.sent(Rebuilt) == [Rebuilt(2)]
-    bench.feed(Stored(append.number))  # of before
+    bench.feed(Stored(append.number))  # completes an append from before the recovery
     bench.asked = []
     again = msgspec.structs.replace(result([stored(first=1, count=2)], {0: {ANN: [1]}, 1: {ANN: [1]}}), epoch=2)
     bench.join(again)

@@ -1,4 +1,4 @@
-"""Runs that wait for different appends to the output."""
+"""Tests of publication runs whose acknowledgements wait for different appends to the matched output."""
 
 from cluster.messages import CONNECTION_POINT, AppendOutput, Deliver, Delivered, NotStored, Peer, Stored
 from tests.unit.exit_point.test_exit_point import PUBLISHER, result

@@ -1,4 +1,4 @@
-"""Plays readings through a fold, as a connection point does, and returns what it tells in few words."""
+"""Helpers that replay readings through a fold (a rule's state machine) and summarise the rule's results."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Reading = tuple[float, Mapping[str, Any]]
 
 
 def arrival_of(number: int, time: float, attributes: Mapping[str, Any]) -> Arrival:
-    """Return a reading; its sequence is its number, its publisher the attribute `publisher`."""
+    """Build an Arrival with sequence `number`. The `publisher` attribute names its publisher (default "p")."""
     publisher = str(attributes.get("publisher", "p"))
     return Arrival(publisher, 1, number, round(time * SECOND), msgspec.msgpack.encode(attributes))
 
@@ -34,9 +34,9 @@ def play(
     filter: str = "true",
     limits: FoldLimits | None = None,
 ) -> list[RuleResult]:
-    """Return what the fold tells of these readings (time in seconds, attributes), and of the clock after them.
+    """Feed (time in seconds, attributes) readings to a fold, advance its clock, and return the rule's results.
 
-    Between any two readings the state goes through its encoded form, as when a connection point starts again.
+    The state is serialised and restored between readings, as if the connection point had restarted.
     """
     if isinstance(query, str):
         query = parse_query(query)
@@ -59,20 +59,20 @@ def play(
 
 
 def changes(told: Iterable[RuleResult]) -> list[str]:
-    """Return "entered 780" for each, with the key before the time if there is one that tells something."""
+    """Format each result as its kind and time in seconds, such as "entered 780"."""
     return [f"{one.what} {one.at_us / SECOND:g}" for one in told]
 
 
 def numbers(told: Iterable[RuleResult]) -> list[str]:
-    """Return "entered #2": what, and the place of the reading in the stream."""
+    """Format each result as its kind and the triggering reading's sequence number, such as "entered #2"."""
     return [f"{one.what} #{one.arrival.sequence}" for one in told if one.arrival is not None]
 
 
 def given(told: Iterable[RuleResult]) -> list[tuple[float, int]]:
-    """Return (time, place of the reading in the stream) for each."""
+    """Return (time in seconds, reading's sequence number) for each result that has a reading."""
     return [(one.at_us / SECOND, one.arrival.sequence) for one in told if one.arrival is not None]
 
 
 def keys(told: Iterable[RuleResult]) -> list[tuple[Any, ...]]:
-    """Return what each is about."""
+    """Return the key values of each result, or () for a result without a key."""
     return [() if one.key is None else key_values(one.key) for one in told]

@@ -1,4 +1,4 @@
-"""What people want to be told, as they write it, with the exact results: in keywords and in text.
+"""Typical alerting rules, written both as keyword arguments and as text, with their exact results.
 
 The state is saved and restored after every reading. `tests/docs/test_rules.py` runs the examples on a cluster.
 """
@@ -18,7 +18,7 @@ TRUCK = [(0, 7), (60, 9), (120, 7), (180, 9), (480, 10), (900, 9), (1000, 7), (1
 
 
 def both(text: str, **keywords: Any) -> str:
-    """Return the text, after a look at whether the keywords say the same."""
+    """Assert that the text and the keyword arguments describe the same rule, and return the text."""
     assert query_of(**keywords) == parse_query(text)
     return text
 

@@ -1,4 +1,4 @@
-"""Limits of a fold, its clock, its keys, and what it says of what holds now."""
+"""Tests of a fold (a rule's state machine): its limits, clock, keys and reports of the current state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DAY = 86_400
 
 
 def test_time_does_not_go_back_within_a_key() -> None:
-    """The alarm is told at 10. The reading of 8 comes after it, so it counts as of 10."""
+    """The alarm fires at 10 s. A reading stamped 8 s arrives afterwards, so it takes effect at 10 s."""
     fold = Fold(parse_query("silent 10s per a"), 0)
     told = fold.take(arrival_of(0, 0, {"a": 1}), {"a": 1}, 0) + fold.advance(11 * SECOND)
     told += fold.take(arrival_of(1, 8, {"a": 1}), {"a": 1}, 13 * SECOND) + fold.advance(30 * SECOND)
@@ -41,7 +41,7 @@ def test_a_time_ahead_of_the_clock_counts_as_now() -> None:
 
 
 def test_readings_with_times_of_their_own() -> None:
-    """The highest time moves the clock; one that is a day ahead is not believed, one without a time not taken."""
+    """The latest timestamp drives the clock. Readings with no valid timestamp, or one a day ahead, are skipped."""
     fold = Fold(parse_query("when x > 1 per all at t"), 0)
     now = 1000 * SECOND
     told = []
@@ -165,7 +165,7 @@ def test_a_flapping_condition_leaves_no_timers_behind() -> None:
 
 
 def test_few_candidates_are_kept() -> None:
-    """k(1 + ln(n/k)) of n readings in random order: 56 of 1,000 for k = 10."""
+    """A top-k over n readings in random order keeps about k(1 + ln(n/k)) candidates: 56 of 1,000 for k = 10."""
     fold = Fold(parse_query("top 10 by x asc within 1000s"), 0)
     rng = random.Random(7)
     for number in range(3000):

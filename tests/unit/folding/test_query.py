@@ -1,4 +1,4 @@
-"""Text and keywords of a rule: what they mean, and what is refused, where and why."""
+"""Tests of parsing rules from text and keyword arguments, including error positions and messages."""
 
 from __future__ import annotations
 
@@ -161,7 +161,7 @@ def test_keywords_that_make_no_sense(given: dict[str, Any], reason: str) -> None
 
 @pytest.mark.parametrize("rule", RULES)
 def test_editors_know_what_goes_together(rule: str) -> None:
-    """The classes of keywords say the same as the check of a query, and each has its overload of `subscribe`."""
+    """The keyword types allow the same combinations as query validation, and each has a `subscribe` overload."""
     name = "".join(word.capitalize() for word in rule.split("_")) + "Keywords"
     known = getattr(keywords, name)
     needed = {word for word, kind in known.__annotations__.items() if "Required[" in str(kind)}

@@ -1,6 +1,6 @@
-"""The records that releases have written of each rule are read, and the rule goes on as if nothing had happened.
+"""Tests that rule state saved by earlier releases still loads, and that each rule resumes correctly.
 
-`uv run python -m tests.unit.folding.test_saved_formats` adds the file of the present format. None is ever rewritten.
+`uv run python -m tests.unit.folding.test_saved_formats` adds a file for the current format. Never rewrite old files.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ RULES = (
     "show sum(x)",
 )
 SAVED = 7
-"""Readings that the saved folds have taken."""
+"""Number of readings that each fold had processed when it was saved."""
 
 
 def path_of(format: int) -> Path:
@@ -37,7 +37,7 @@ def path_of(format: int) -> Path:
 
 
 def feed(fold, seconds):
-    """Give the fold a reading in each of these seconds; return what it tells."""
+    """Feed the fold one reading at each of these seconds and return the rule's results."""
     told = []
     for second in seconds:
         attributes = {"k": "ab"[second % 2], "x": second * 7 % 10}

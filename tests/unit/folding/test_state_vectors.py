@@ -1,6 +1,6 @@
-"""Taherian's worked examples of state-based publish/subscribe (Cambridge TR 739, 2009), in this language.
+"""Taherian's worked examples of state-based publish/subscribe (Cambridge TR 739, 2009), as Kittiwake rules.
 
-The thesis's windows hold both ends, ours the older end alone; where that changes a time, the test says so.
+The thesis's windows include both ends; ours include only the older end. Tests note where this changes a time.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def test_rooms_have_states_of_their_own() -> None:
 
 
 def test_a_fire_lasts_while_one_sensor_burns() -> None:
-    """The thesis's outer scope ends at 4, though u is still at 32: it counts the first exit, this the last."""
+    """The thesis ends the fire at time 4, when the first sensor cools. Here it ends when the last sensor cools."""
     burning = [(1, "x", 31), (2, "u", 32), (3, "x", 33), (4, "x", 29), (5, "u", 33), (6, "u", 30), (7, "v", 35)]
     told = play("when how_many(sensor, temp > 30) >= 1 per all", [(t, {"sensor": s, "temp": x}) for t, s, x in burning])
     assert changes(told) == ["entered 1", "left 6", "entered 7"]
@@ -61,7 +61,7 @@ def test_a_fire_lasts_while_one_sensor_burns() -> None:
     ("ordered", "expected"), [("", ["entered #2"]), ("ordered", ["entered #2", "left #3", "entered #4"])]
 )
 def test_readings_that_overtake_each_other(ordered: str, expected: list[str]) -> None:
-    """1, 3, 2, 4 come in this order. Best effort misses what happened between; in order of time nothing is missed."""
+    """Readings arrive in the order 1, 3, 2, 4. Only an `ordered` rule sees the transition at time 3."""
     fold = Fold(parse_query(f"when temp > 10 until temp <= 10 per all {ordered}"), 0)
     temps = {1: 9, 2: 11, 3: 9, 4: 12}
     told = []
@@ -72,7 +72,7 @@ def test_readings_that_overtake_each_other(ordered: str, expected: list[str]) ->
 
 
 def test_a_dead_stream_does_not_keep_a_condition() -> None:
-    """No occupancy comes after 95, and the jam ends all the same: `until` asks for the speed alone."""
+    """Occupancy readings stop after time 95, but the jam still ends because `until` depends only on the speed."""
     readings: list[Reading] = [
         (95, {"occ": 3, "road": 7}),
         (95, {"speed": 6, "road": 7}),
@@ -83,7 +83,7 @@ def test_a_dead_stream_does_not_keep_a_condition() -> None:
 
 
 def test_a_window_holds_its_older_end_alone() -> None:
-    """A value each second from 0 to 60: 30 in 30 s, where the thesis has 31."""
+    """With one value per second, a 30 s window holds 30 values. The thesis's window holds 31."""
     told = play("show sum(x), mean(x), max(x) within 30s", [(time, {"x": 1}) for time in range(61)])
     assert told[-1].values == {"x_sum": 30, "x_mean": 1.0, "x_max": 1}
 
@@ -93,7 +93,7 @@ def test_a_window_holds_its_older_end_alone() -> None:
     [((60, 10, 10), 1, 1, 0), ((60, 60, 10), 0, 1, 0), ((60, 60, 60), 0, 1, 1), ((10, 10, 10), 0, 0, 0)],
 )
 def test_one_any_and_all(temps: tuple[int, ...], one: int, any_: int, all_: int) -> None:
-    """Three sensors at once; the condition is asked when all of them are known."""
+    """Three sensors report simultaneously, and the condition is evaluated once all three values are known."""
     hot = "how_many(sensor, temp > 50)"
     readings = [(0, {"sensor": place, "temp": temp}) for place, temp in enumerate(temps)]
     for condition, expected in ((f"{hot} == 1", one), (f"{hot} >= 1", any_), (f"{hot} == how_many(sensor)", all_)):
@@ -119,7 +119,7 @@ def test_people_counter() -> None:
 
 
 def test_a_state_that_is_given_on_does_not_begin_anew() -> None:
-    """`play` writes the state and reads it again between any two readings, as a new connection point does."""
+    """`play` saves and restores the state between readings, as if a new connection point had taken over the rule."""
     told = play("when temp > 10 until temp <= 10 per all", steps("temp", [9, 11, 12, 9, 8, 13]))
     assert numbers(told) == ["entered #1", "left #3", "entered #5"]
 
@@ -131,7 +131,7 @@ def test_redundant_sensors_tell_once() -> None:
 
 
 def test_without_last_two_sources_are_not_joined() -> None:
-    """The weakness that the thesis admits of its state filters: 9 and 10 are false alarms, as the shaft is cold."""
+    """The thesis admits this weakness of its state filters: 9 and 10 are false alarms, because the shaft is cold."""
     values = [480, 25, 520, 530, 24, 500, 499, 510, 19, 510, 18]
     readings = [(time, {"methane" if value > 100 else "temp": value}) for time, value in enumerate(values)]
     told = play("when methane > 500 until methane < 500 or temp < 20 per all", readings)
@@ -140,7 +140,7 @@ def test_without_last_two_sources_are_not_joined() -> None:
 
 
 def test_a_lasting_condition_is_told_once_and_a_quota_in_each_period() -> None:
-    """The thesis's interval filter counts from the last match, and gives minutes 0, 33, 66, 99; periods are fixed."""
+    """Quota periods are fixed, whereas the thesis's interval filter restarts at each match (minutes 0, 33, 66, 99)."""
     readings = [(60 * minute, {"temp": 11}) for minute in range(0, 121, 3)]
     assert changes(play("when temp > 10 per all", readings)) == ["entered 0"]
     assert [time / 60 for time, _ in given(play("at_most 1 within 30m", readings))] == [0, 30, 60, 90, 120]
@@ -171,7 +171,7 @@ def test_each_road_begins_and_ends_its_own_jam() -> None:
 
 
 def test_a_condition_on_two_conditions_does_not_flap() -> None:
-    """The readings are what two defined conditions publish."""
+    """The input readings are the publications of two named conditions."""
     inputs = [(10, "full", "entered"), (12, "slow", "entered"), (20, "slow", "left")]
     inputs += [(30, "slow", "entered"), (40, "slow", "left")]
     readings = [(time, {"condition": name, "what": what, "road": 7}) for time, name, what in inputs]

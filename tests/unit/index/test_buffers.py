@@ -1,4 +1,4 @@
-"""The memory of the matching engine that is used again: the same while it suits, never too small, not kept for long."""
+"""Tests of the matching engine's reusable buffers: reuse, growth and release."""
 
 from __future__ import annotations
 

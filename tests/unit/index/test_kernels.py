@@ -1,4 +1,4 @@
-"""The machine code of the index is kept on disk, and made anew when it can't be used from there."""
+"""Tests that the index's compiled code is cached on disk, and recompiled when the cache is unusable."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cluster.index import generate, kernels
 
 
 class Emitter:
-    """Stands in for LLVM."""
+    """A fake of the LLVM compiler."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, folders: list[Path]) -> None:
         self.made = 0
@@ -30,7 +30,7 @@ class Emitter:
         return b"machine code" * 100
 
     def code(self) -> int:
-        """Ask for the code; return how often it has been made by now."""
+        """Request the compiled code and return the number of compilations so far."""
         target: Any = "this machine"
         assert kernels._code(target) == b"machine code" * 100
         return self.made
@@ -86,7 +86,7 @@ def test_a_user_without_a_home_has_no_cache(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("HOME", "/somewhere")
     assert kernels._folders()[1:] == [Path("/somewhere/.cache/kittiwake")]
     monkeypatch.delenv("HOME")
-    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)  # as in a container with any number for a user
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)  # as in a container whose UID has no passwd entry
     assert len(kernels._folders()) == 1
 
 
@@ -95,7 +95,7 @@ WARM = "from cluster.index import warm; warm(); import sys; sys.exit('numba' in 
 
 @pytest.fixture
 def installation(tmp_path: Path) -> Path:
-    """Return a copy of what matching needs, whose folder for compiled code can't be written to, not even by root."""
+    """Copy the matching code to a location where not even root can write to its compiled-code cache."""
     package = Path(kernels.__file__).parents[1]
     shutil.copytree(package, tmp_path / "cluster", ignore=shutil.ignore_patterns("__pycache__"))
     (tmp_path / "cluster" / "index" / "__pycache__").touch()
@@ -103,7 +103,7 @@ def installation(tmp_path: Path) -> Path:
 
 
 def started(installation: Path, home: Path) -> subprocess.Popen[bytes]:
-    """Start a process that matches something, with this home."""
+    """Start a process that runs a match with HOME set to `home`."""
     environment = {**os.environ, "HOME": str(home), "PYTHONPATH": str(installation)}
     environment.pop("XDG_CACHE_HOME", None)
     return subprocess.Popen([sys.executable, "-c", WARM], cwd=installation, env=environment)
@@ -112,7 +112,7 @@ def started(installation: Path, home: Path) -> subprocess.Popen[bytes]:
 def test_processes_that_start_at_once_share_the_cache_of_a_read_only_installation(installation: Path) -> None:
     processes = [started(installation, installation / "home") for _ in range(3)]
     assert [process.wait() for process in processes] == [0, 0, 0]
-    (kept,) = (installation / "home" / ".cache" / "kittiwake").iterdir()  # and nothing half written
+    (kept,) = (installation / "home" / ".cache" / "kittiwake").iterdir()  # no partial file remains
     assert kernels._read(kept)
 
 

@@ -1,4 +1,4 @@
-"""The matching engine's edges: what a batch refuses, ids, grouping, memory, and the work of one call."""
+"""Edge cases of the matching engine: invalid publications, ids, grouping, memory use and work per call."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def test_ids_and_clients_cover_their_whole_range() -> None:
     ids = [0, 1, 2**63 - 1, 2**63, 2**64 - 1]
     for client in (2**63 - 1, 0):
         for subscription in ids:
-            index.add(subscription, ALWAYS, client)  # the second turn replaces the client
+            index.add(subscription, ALWAYS, client)  # the second pass replaces the client
     assert len(index) == len(ids)
     assert index.match(DecodedBatch.of([{}])).tuples() == [(0, 0, subscription) for subscription in ids]
     for subscription, client in ((-1, 0), (2**64, 0), (0, -1), (0, 2**63)):
@@ -164,7 +164,7 @@ def test_hits_are_grouped_by_publication_and_client() -> None:
 
 @pytest.mark.parametrize("capacity", [1, 4096])
 def test_hits_of_groups_that_others_own_are_taken_out(capacity: int) -> None:
-    """Whether the hits lie as compiled code has left them or were put together of several parts."""
+    """Covers both hits returned directly by the compiled code and hits concatenated from several chunks."""
     index = Index()
     index._rows_per_publication = capacity
     subscriptions = [7919 * number for number in range(1500)] + [2**64 - 1, 2**63, 2**63 - 1]
@@ -202,9 +202,9 @@ def test_results_larger_than_expected_are_complete() -> None:
 @pytest.mark.parametrize("clients", [3, 100])
 @pytest.mark.parametrize("apart", [False, True])
 def test_few_and_many_hits_are_read_in_order(clients: int, apart: bool) -> None:
-    """Of 12,000 subscriptions, in leaves of one client or of several, any number up to all match.
+    """Match from none to all of 12,000 subscriptions, stored in index leaves with one client or several.
 
-    apart: a string leads to them, so that each publication is searched alone, and not in a group.
+    With `apart`, the filters also test a string, so each publication is searched individually instead of in a group.
     """
     rng = random.Random(clients)
     index = Index()
@@ -218,7 +218,7 @@ def test_few_and_many_hits_are_read_in_order(clients: int, apart: bool) -> None:
     index.check()
     in_order = sorted(levels, key=lambda subscription: (subscription % clients, subscription))
     most = [-1, 0, 3, 20, 60, 200, 1000, 5000, 12_000, *(rng.randrange(12_000) for _ in range(23))]
-    for _ in range(2):  # the first batch tells whether groups pay
+    for _ in range(2):  # the first batch measures whether grouped search is worthwhile
         rng.shuffle(most)
         hits = index.match(DecodedBatch.of([{"k": "x", "up": level, "down": -level} for level in most]))
         expected = [[one for one in in_order if levels[one] <= level] for level in most]
@@ -277,7 +277,7 @@ def test_string_conditions_are_exact_with_and_without_the_cache() -> None:
         index.add(subscription, form, 0)
         scan.add(subscription, form, 0)
     values = ["".join(rng.choice(alphabet) for _ in range(rng.randrange(9))) for _ in range(60)]
-    values.append("é" * 2000)  # too long to be remembered
+    values.append("é" * 2000)  # too long to be cached
     batch = DecodedBatch.of([{"s": value} for value in values])
     for _ in range(3):
         assert index.match(batch).tuples() == scan.match(batch).tuples()
@@ -306,7 +306,7 @@ def test_affixes_of_every_length_are_exact() -> None:
 
 
 def test_names_and_values_that_share_a_hash_bucket_stay_apart() -> None:
-    # With so few buckets every chain is long, so that only the bytes tell names and values apart.
+    # So few buckets force hash collisions, so lookups must compare the bytes of names and values.
     index = Index()
     for number in range(300):
         index.add(number, ((OneOf(f"n{number}", (f"v{number}",)),),), 0)
@@ -351,7 +351,7 @@ def test_memory_returns_after_removals() -> None:
 
 
 def test_no_call_does_much_maintenance() -> None:
-    """A unit of work is at most a few nanoseconds; a call of 30,000 would take a fraction of a millisecond."""
+    """A unit of work takes at most a few nanoseconds, so 30,000 units in one call take well under a millisecond."""
     rng = random.Random(9)
     index = Index()
     most = 0

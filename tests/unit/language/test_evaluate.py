@@ -1,4 +1,4 @@
-"""The oracle: each operator on each kind of value, and Kleene's tables."""
+"""Tests of the reference filter evaluator: every operator on every value type, and Kleene's three-valued logic."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an explanation says of single predicates, and how it looks."""
+"""Tests of filter explanations: the reason given for each predicate, and the text format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether a filter can match what was seen, and what is said where it can't."""
+"""Tests of checking whether a filter can match recently seen attributes, and of the hints when it cannot."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_what_matches_always_fits() -> None:
         try:
             filter = Filter.from_tree(random_tree(rng, 2))
         except FilterError:
-            continue  # it can never be true
+            continue  # the filter is unsatisfiable
         if filter.matches(attributes):
             matched += 1
             assert fit_of(filter, seen_of([attributes, random_attributes(rng)])).possible, (filter, attributes)

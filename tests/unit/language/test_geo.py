@@ -1,4 +1,4 @@
-"""Distances, boxes and the boxes around circles, on the date line and at the poles above all."""
+"""Tests of distances, boxes and bounding boxes of circles, especially at the date line and the poles."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cluster.language import geo, normal_matches
 
 
 def chord_metres(one: tuple[float, float], other: tuple[float, float]) -> float:
-    """Return the great-circle distance by vectors, the way `geo` doesn't."""
+    """Return the great-circle distance computed with vectors, as an independent check of `geo`."""
 
     def vector(place: tuple[float, float]) -> tuple[float, float, float]:
         latitude, longitude = map(math.radians, place)
@@ -34,7 +34,7 @@ def random_place(rng: random.Random) -> tuple[float, float]:
 
 
 def beside(rng: random.Random, place: tuple[float, float], metres: float) -> tuple[float, float]:
-    """Return the place that lies `metres` from another in a random direction."""
+    """Return the point `metres` away from `place` in a random direction."""
     latitude, longitude = map(math.radians, place)
     angle, bearing = metres / geo.EARTH_RADIUS_METRES, rng.uniform(0, 2 * math.pi)
     sine = math.sin(latitude) * math.cos(angle) + math.cos(latitude) * math.sin(angle) * math.cos(bearing)

@@ -1,4 +1,4 @@
-"""Each limit: at it a filter is taken, one beyond it is refused, in all three spellings."""
+"""Tests that a filter is accepted at each limit and rejected just above it, in text, Python and JSON syntax."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_conjunctions() -> None:
     assert error.limit == 1024
     assert "1024 conjunctions" in error.reason
     assert refusal(pairs(32)).limit == 1024
-    # Each `is not true` of a disjunction doubles: a value that is false, or an attribute that isn't comparable.
+    # Each term under `is not true` doubles the normal form: the comparison is false, or the value is not comparable.
     either = " or ".join(f"a{index} > 1" for index in range(64))
     assert refusal(f"({either}) is not true").limit == 1024
 
@@ -124,7 +124,7 @@ def test_doubles_and_contradictions_do_not_count_as_conjunctions() -> None:
 
 
 def test_the_work_is_bounded_where_contradictions_thin_the_product_out() -> None:
-    # Each further pair doubles the product of 1,024 and loses half of it again.
+    # Each further pair doubles the 1,024 conjunctions, and half of the results are dropped as contradictions.
     assert len(parse(pairs(9) + " and (z == 1 or z == 2)" * 4).normal_form) == 1024
     assert refusal(pairs(9) + " and (z == 1 or z == 2)" * 20).limit == 1024
 

@@ -1,4 +1,4 @@
-"""The normal form, atom by atom: what is pushed, merged, dropped and refused."""
+"""Tests of a filter's disjunctive normal form: pushing down negation, merging and dropping atoms, and rejections."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def above(low: float, *, is_open: bool = False) -> Interval:
         ("((a > 5) is not true) is not true", [[above(5, is_open=True)]]),
         ("(a in (1, 'x')) is not true", [[OneOf("a", (1, "x"), True)], [Kinds("a", ABSENT | NULL | BOOL)]]),
         ("(exists a) is not true", [[Kinds("a", ABSENT)]]),
-        # Atoms on one attribute, put together.
+        # Atoms on the same attribute are merged.
         ("a > 1 and a > 3 and a <= 9 and a < 9", [[Interval("a", 3, 9, True, True)]]),
         ("a >= 3 and a <= 3", [[OneOf("a", (3,))]]),
         ("a in (1, 5, 'x') and a > 3", [[OneOf("a", (5,))]]),
@@ -104,7 +104,7 @@ def above(low: float, *, is_open: bool = False) -> Interval:
         ("a >= 1 and a > 1", [[above(1, is_open=True)]]),
         ("a < 1 and a <= 1", [[below(1, is_open=True)]]),
         ("a <= 1 and a < 1", [[below(1, is_open=True)]]),
-        # Doubles and contradictions, dropped.
+        # Duplicates and contradictions are dropped.
         ("a > 5 or a > 5", [[above(5, is_open=True)]]),
         ("a > 5 and a < 3 or a == 1", [[OneOf("a", (1,))]]),
         ("a == 1 or a == true", [[OneOf("a", (1,))], [OneOf("a", (True,))]]),
@@ -116,7 +116,7 @@ def above(low: float, *, is_open: bool = False) -> Interval:
     ],
 )
 def test_normal_form(text: str, conjunctions: list[list[AnyAtom]]) -> None:
-    # repr, since to Python True equals 1.
+    # Compare reprs, because True == 1 in Python.
     assert repr(parse(text).normal_form) == repr(tuple(map(tuple, conjunctions)))
 
 

@@ -1,4 +1,4 @@
-"""String operators against a slow and obvious matcher, and the patterns that stop a backtracking one."""
+"""Tests of string operators against a naive matcher, and with patterns that cause catastrophic backtracking."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.language.patterns import simplify_like, split_like, string_test
 
 
 def slow_like(pattern: str, text: str) -> bool:
-    """Match by the definition, character by character."""
+    """Evaluate a `like` pattern naively, one character at a time."""
 
     @cache
     def match(at: int, start: int) -> bool:
@@ -89,7 +89,7 @@ def test_a_backslash_that_escapes_nothing_is_refused(pattern: str) -> None:
     "pattern", ["%a" * 4000 + "b", "%a_" * 2000 + "b", "%" + "a_" * 2000 + "b%", "a%" * 4000 + "_b", "%" * 8000 + "b"]
 )
 def test_no_pattern_backtracks(pattern: str) -> None:
-    """Backtracking would take longer than anyone waits; so the test ends, or it doesn't."""
+    """A backtracking matcher would hang on these patterns, so the test needs no timing assertion."""
     assert string_test("like", pattern)("a" * 65_536) is False
 
 

@@ -1,4 +1,4 @@
-"""A quoted word is a value, wherever it stands: never an attribute, an operator or the name of a type."""
+"""Tests that a quoted word is always a value, never an attribute, an operator or a type name."""
 
 from __future__ import annotations
 

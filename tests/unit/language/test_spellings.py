@@ -1,4 +1,4 @@
-"""The Python and JSON spellings, and the Filter that all three give."""
+"""Tests that the Python and JSON filter syntaxes produce the same Filter as the text syntax."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Text -> tree -> text: grammar, canonical form, and where and why a text is refused."""
+"""Tests of parsing and printing filter text: grammar, canonical form, and error positions and messages."""
 
 from __future__ import annotations
 
@@ -161,7 +161,7 @@ def test_names_that_need_backticks_get_them() -> None:
         ("señal > 1", 2, "backticks"),
         ("a > 1; b", 5, "unexpected ';'"),
         ("a > 1 and b >> 1", 13, "expected a value, found '>'"),
-        # Whatever comes first in reading order is what is reported.
+        # Of several errors, the leftmost is reported.
         ("a >> 1 and b == 'open", 3, "expected a value"),
         ("a\u00a0> 1", 1, "unexpected"),
     ],

@@ -1,4 +1,4 @@
-"""The matcher in a view change: two epochs from one index, groups that come and go, and nothing left of them after."""
+"""Tests of the matcher in a view change: serving two epochs from one index, moving key groups, and cleaning up."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ FORM = encode_normal(parse("exists a").normal_form)
 
 
 def ids(low: int, high: int, count: int) -> list[int]:
-    """Return subscriptions of one client each, with groups in [low, high)."""
+    """Return `count` subscription ids, each of a different client, whose key groups are in [low, high)."""
     found = (client << 20 for client in range(1, 100_000))
     return [one for one, _ in zip((one for one in found if low <= key_group(one) < high), range(count), strict=False)]
 
@@ -72,7 +72,7 @@ def change(number: int, subscription: int, form: bytes | None = FORM) -> Subscri
 
 
 class Bench:
-    """A matcher that serves a view and is told of the next."""
+    """Test harness for a matcher that serves one view and prepares for the next."""
 
     def __init__(self, slot: int = 0, before: View = ONE, after: View | None = TWO) -> None:
         self.machine = Matcher(slot, 1, Config())
@@ -89,7 +89,7 @@ class Bench:
         return self.machine.handle(Received(peer, message))
 
     def change(self, *changes: SubscriptionChange, epoch: int = 1, by: Peer = AP4) -> list[Instruction]:
-        """Changes come; check the answer and return what else is said."""
+        """Send subscription changes, check the matcher's reply, and return its other instructions."""
         out = self.tell(by, ApplyChanges(epoch, 3, list(changes)))
         answer = Send(by, Applied(3, [one.change for one in changes]))
         assert out[-1] == answer
@@ -99,7 +99,7 @@ class Bench:
         return self.machine.handle(Drained())
 
     def rest(self) -> list[Instruction]:
-        """Drain until it does not ask for more; return what is said."""
+        """Run the matcher's background work to completion and return the instructions emitted."""
         said = []
         for _ in range(1000):
             out = self.drain()
@@ -112,7 +112,7 @@ class Bench:
         assert self.machine.handle(Tick(0)) == []
 
     def hits(self, epoch: int, matchers: tuple[int, ...] = (0, 1)) -> set[int]:
-        """Publish something that all subscriptions match; return those found."""
+        """Publish a message that satisfies every filter, and return the ids of the matched subscriptions."""
         payload = msgpack.packb({"a": 1})
         run = Run("p", 1, 9, self.sequence, 1, 5)
         batch = Batch(epoch, list(matchers), 1, [run], [0], [1], struct.pack("<I", len(payload)), payload)
@@ -124,19 +124,19 @@ class Bench:
         return {client << 20 for client in struct.unpack(f"<{len(result.clients) // 8}Q", result.clients)}
 
     def switch(self) -> list[Instruction]:
-        """Both access points switch."""
+        """Send Switch from both access points and return the matcher's instructions."""
         return [one for by in (AP4, AP6) for one in self.tell(by, Switch(2, [(0, 1), (2, 1)]))]
 
 
 def source() -> Bench:
-    """Return the matcher that has everything, with the next view prepared."""
+    """Return the source matcher, which holds all subscriptions and has prepared the next view."""
     bench = Bench()
     bench.change(*[change(number, one) for number, one in enumerate(STAYS + MOVES, start=1)])
     return bench.prepare()
 
 
 def target() -> Bench:
-    """Return the newcomer, with the copies in."""
+    """Return the newly added matcher after it has received its key group copies."""
     bench = Bench(1).prepare()
     bench.tell(AP4, Mark(2))
     bench.tell(AP6, Mark(2))
@@ -323,7 +323,7 @@ def test_what_comes_back_is_there_again() -> None:
 
 
 def test_a_late_change_is_not_taken_for_one_of_a_group_that_comes_back() -> None:
-    """It was for the former owner, and the present one has removed the subscription since."""
+    """The late change was addressed to the group's previous owner. The current owner has removed the subscription."""
     bench = source()
     bench.switch()
     bench.tell(COORDINATOR_PEER, Retire(2))
@@ -339,7 +339,7 @@ def test_a_late_change_is_not_taken_for_one_of_a_group_that_comes_back() -> None
 
 
 def sweeping(monkeypatch: pytest.MonkeyPatch, after: View) -> Bench:
-    """Return the source with everything still to be swept out, one at a time, and the view after that prepared."""
+    """Return a source matcher that has prepared view `after` but not yet deleted its stale subscriptions."""
     monkeypatch.setattr(matcher_module, "SWEEP_ENTRIES", 1)
     monkeypatch.setattr(matcher_module, "TICK_ENTRIES", 1)
     bench = source()
@@ -353,7 +353,7 @@ def sweeping(monkeypatch: pytest.MonkeyPatch, after: View) -> Bench:
 
 
 def test_a_group_may_come_back_while_it_is_being_swept_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The copies have the versions that are still here, and of one subscription there is none any more."""
+    """The incoming copies have the same versions as the stale entries, and omit one subscription."""
     bench = sweeping(monkeypatch, view(3, access_points=(4, 6), exit_points=(0, 2)))
     first = len(STAYS) + 1
     copies = [change(number, one) for number, one in enumerate(MOVES[:-1], start=first)]
@@ -368,7 +368,7 @@ def test_a_group_may_come_back_while_it_is_being_swept_out(monkeypatch: pytest.M
 
 
 def test_it_is_not_ready_before_what_is_in_the_way_is_swept_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One key group is to come back, and its subscription is swept first; nothing waits for the others."""
+    """Ready waits only for the cleanup of the one returning key group, not for the other stale subscriptions."""
     back = key_group(MOVES[3])
     owners = u16(TWO.owners).copy()
     owners[back] = 0

@@ -1,4 +1,4 @@
-"""What a matcher holds and is nobody's: by key group, those in the way first."""
+"""Tests of Leftovers, the stale subscriptions that a matcher deletes by key group, prioritised groups first."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def leftovers() -> Leftovers:
 
 
 def take(made: Leftovers, most: int) -> list[int]:
-    """Return what was taken, each from its own key group."""
+    """Take up to `most` leftovers, check the key group of each, and return their ids."""
     taken = made.take(most)
     assert all(key_group(one) == group for group, some in taken.items() for one in some)
     assert sum(map(len, taken.values())) <= most

@@ -1,4 +1,4 @@
-"""The matcher: exact hits per exit point, answers without hits, changes in their place, rejections with reasons."""
+"""Tests of the matcher: hits per exit point, empty results, ordering of subscription changes, and rejections."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def unpack(kind: str, data: bytes) -> tuple[int, ...]:
 
 
 def hits_of(result: Result) -> dict[int, dict[int, tuple[int, ...]]]:
-    """Return publication -> client -> numbers that match; check the columns on the way."""
+    """Validate the result's columns and return publication -> client -> matching subscription numbers."""
     found: dict[int, dict[int, tuple[int, ...]]] = {}
     clients, matches = unpack("Q", result.clients), unpack("I", result.matches)
     numbers = unpack("I", result.numbers)
@@ -73,7 +73,7 @@ def hits_of(result: Result) -> dict[int, dict[int, tuple[int, ...]]]:
 
 
 class Bench:
-    """A matcher with a view, and short ways to talk to it."""
+    """Test harness for a matcher with an installed view, with helpers that send it messages."""
 
     def __init__(self, config: Config | None = None) -> None:
         self.machine = Matcher(0, 1, config or Config())
@@ -103,7 +103,7 @@ class Bench:
 
 
 def batch(*runs: tuple[int, list[Any]], sequence: int = 1, first_exit_sequences: dict[int, int] | None = None) -> Batch:
-    """Return a batch. runs: (exit point, publications); one that is `bytes` is taken as it is."""
+    """Build a batch from (exit point, publications) runs. A publication given as `bytes` is not encoded again."""
     pieces = [one if isinstance(one, bytes) else msgpack.packb(one) for _, ones in runs for one in ones]
     upcoming = dict(first_exit_sequences or {})
     sequences = []
@@ -169,7 +169,7 @@ def test_each_exit_point_gets_its_own_runs() -> None:
 
 
 def told(expect: list[int], slot: int) -> int:
-    """Return a batch's sequence for which this matcher is the one that shows everything."""
+    """Return a batch sequence for which the matcher in `slot` forwards the unmatched publications."""
     return next(sequence for sequence in range(1, 1000) if unmatched_sender_of(expect, sequence) == slot)
 
 

@@ -1,4 +1,4 @@
-"""What publications had lately, from a matcher to the client that asks whether its filter can match."""
+"""Tests that a matcher's sample of recent attributes reaches a client that asks whether its filter can match."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_client_is_told_whether_its_filter_can_match() -> None:
             assert (fit.possible, fit.readings) == (True, 0)
             await roof.publish_many({"no2": "41,5"} for _ in range(410))
             while not (fit := await misspelt.fit()).readings:
-                await asyncio.sleep(0.01)  # what the connection point knows may be a second old
+                await asyncio.sleep(0.01)  # the connection point's sample may be a second old
             assert str(fit) == "of 410 readings none has n02. Did you mean no2?"
             assert str(await text.fit()) == "no2 is text in all of 410 readings, and the filter asks for a number"
             assert (await fine.fit()).possible

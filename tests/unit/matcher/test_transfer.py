@@ -1,4 +1,4 @@
-"""GroupTransfer key groups between two matchers: the snapshot is exact whatever the order, and no step is long."""
+"""Tests that GroupTransfer copies key groups between matchers exactly, in any message order and in bounded steps."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ STAYS, MOVES = of_group(0, 2048), of_group(2048, 4096)
 
 
 class Side:
-    """A matcher without an index: its table, its part of the move, and what it applies."""
+    """A minimal matcher without an index: a subscription table, a GroupTransfer and the changes applied."""
 
     def __init__(self, slot: int, before: View = BEFORE, after: View = AFTER) -> None:
         self.slot = slot
@@ -65,7 +65,7 @@ class Side:
             self.transfer.mark(access_point)
 
     def step(self) -> tuple[list[Any], bool]:
-        """Return the messages of one step, with whom they are for, and whether there is more."""
+        """Run one transfer step. Return the (recipient, message) pairs and whether work remains."""
         out, more = self.transfer.step()
         return messages(out), more
 
@@ -83,7 +83,7 @@ def messages(out: list[Instruction]) -> list[Any]:
 
 
 def copied(sent: list[Any]) -> list[int]:
-    """Return the subscriptions in the copies."""
+    """Return the subscription ids in the GroupCopy messages."""
     return [entry.subscription for _, message in sent if isinstance(message, GroupCopy) for entry in message.entries]
 
 
@@ -192,7 +192,7 @@ def test_what_is_removed_before_its_turn_is_not_copied() -> None:
 
 
 def leave_over(side: Side, *subscriptions: int) -> None:
-    """These are nobody's, and in the way."""
+    """Mark these subscriptions as stale entries that must be deleted before the transfer can finish."""
     for one in subscriptions:
         side.leftovers.add(key_group(one), [one])
     side.leftovers.prioritise({key_group(one) for one in subscriptions})
@@ -354,9 +354,9 @@ def test_nothing_comes_after_the_end() -> None:
 
 @pytest.mark.parametrize("seed", range(15))
 def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) -> None:
-    """Three matchers become three others in part; changes come on marked and unmarked lanes while groups move.
+    """Some of three matchers are replaced while subscription changes arrive on marked and unmarked lanes.
 
-    A lane from each access point to each matcher keeps its order, and nothing else has any.
+    Each lane from an access point to a matcher is FIFO. No other ordering is guaranteed.
     """
     rng = random.Random(seed)
     before = view(1, access_points=(0, 1), matchers=(0, 1, 2))
@@ -381,13 +381,13 @@ def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) ->
     ready: set[int] = set()
     marked: set[int] = set()
     left = 150
-    slow = rng.choice(["a", "m", ""])  # the lanes from access points, those between matchers, or neither
+    slow = rng.choice(["a", "m", ""])  # delay lanes from access points (a), between matchers (m), or neither
     while len(ready) < 4 or lanes or left:
         if left and rng.random() < 0.4:
             left -= 1
             number += 1
             subscription = rng.choice(subscriptions)
-            # A client's changes take one way.
+            # All changes of one client go through the same access point.
             access_point = subscription % 2
             one = change(number, subscription, None if rng.random() < 0.3 else b"%d" % number)
             truth[subscription] = (number, one.normal_form)
@@ -432,7 +432,7 @@ def test_any_interleaving_leaves_sources_and_targets_with_the_same(seed: int) ->
 
 
 class _Copy(Side):
-    """Applies as the matcher does: the newer change wins, removals are remembered."""
+    """A Side that applies changes like a real matcher: the newer version wins, and removals leave tombstones."""
 
     def __init__(self, slot: int, before: View, after: View) -> None:
         super().__init__(slot, before, after)

@@ -1,4 +1,4 @@
-"""What costs most, and what people see of measures: the sample of hits, the aggregates in the status, the command."""
+"""Tests of sampling the busiest subscriptions, and of the aggregated metrics in the status and the CLI."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_shares_are_seen_as_they_are_within_the_sample_s_error() -> None:
     shares = {1: 0.5, 2: 0.2, 3: 0.05}
     for _ in range(1500):
         known = rng.choices([*shares, 0], [*shares.values(), 0.25], k=600)
-        # The rest is spread over many; hits of a publication are sorted by subscription.
+        # Spread the remaining hits over many subscriptions. Each publication's hits are sorted by subscription.
         hits = [one or 1000 + rng.randrange(100_000) for one in known]
         busiest.sample(np.array(sorted(hits[:300]) + sorted(hits[300:]), U64))
     top = busiest.top()

@@ -1,6 +1,6 @@
-"""Drawing the dashboards: what Prometheus is asked, how its answers look, what is said when it does not answer.
+"""Tests of rendering dashboards: Prometheus queries, response parsing, and errors when Prometheus is unavailable.
 
-A small HTTP server answers as Prometheus would; a real one is asked in live/test_prometheus.py.
+A small HTTP server fakes Prometheus. live/test_prometheus.py uses a real one.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from configs.grafana.units import shown
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Answers every range with two series of a slope, those of buckets with three buckets."""
+    """Fake Prometheus that answers range queries with two linear series, or three buckets for histograms."""
 
     asked: ClassVar[list[str]] = []
     clusters: ClassVar[list[str]] = []

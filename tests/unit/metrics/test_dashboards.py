@@ -1,5 +1,5 @@
-"""configs/grafana: the committed dashboards are what the definitions say, are valid for Grafana, and ask for what is
-exported. That every expression has data from a running cluster is for live/test_prometheus.py.
+"""Tests that the dashboards in configs/grafana match their definitions, are valid, and query only exported metrics.
+live/test_prometheus.py checks that every expression returns data from a running cluster.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ Document = dict[str, Any]
 
 
 def load(path: Path) -> Document:
-    """Return a dashboard's document."""
     document: Document = json.loads(path.read_text(encoding="utf-8"))
     return document
 
@@ -46,7 +45,7 @@ def panels(path: Path) -> list[Document]:
 
 
 def expressions(path: Path) -> list[str]:
-    """Return all that a dashboard asks."""
+    """Return all query expressions of a dashboard."""
     board = load(path)
     return [
         *(target["expr"] for panel in panels(path) for target in panel["targets"]),
@@ -83,7 +82,7 @@ def test_grafanas_own_model_takes_it_and_loses_nothing(path: Path) -> None:
 
 
 def mistyped(value: Any, where: str) -> typing.Iterator[str]:
-    """Yield what in a model is not of the type that the model's class says."""
+    """Yield the fields of a model whose values do not match their type annotations."""
     for name, hint in typing.get_type_hints(type(value)).items():
         held = getattr(value, name)
         if not fits(held, hint):
@@ -94,7 +93,7 @@ def mistyped(value: Any, where: str) -> typing.Iterator[str]:
 
 
 def fits(value: Any, hint: Any) -> bool:
-    """Tell whether a value is of a type."""
+    """Return whether a value matches a type hint."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if hint in (Any, object):
         return True

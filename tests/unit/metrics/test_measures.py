@@ -1,4 +1,4 @@
-"""What is measured: histograms, ages, backlogs, and the list of metrics that all of it goes by."""
+"""Tests of the metrics: histograms, message ages, backlogs and the metric catalogue."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def run(time_us: int, count: int = 1) -> Run:
 
 
 def deliver(times: list[int], publications: list[int], notified: list[int]) -> Deliver:
-    """Return a Deliver of runs that came at these times; by publication its run, by notification its publication."""
+    """Build a Deliver from each run's arrival time, each publication's run and each notification's publication."""
     empty = pack(UINT32, [0] * len(publications))
     return Deliver(
         [("p", 1, time_us, token) for token, time_us in enumerate(times)],
@@ -62,7 +62,7 @@ def deliver(times: list[int], publications: list[int], notified: list[int]) -> D
 
 
 def counted(state: list[int], bounds: tuple[int, ...]) -> dict[float, int]:
-    """Return how many values are in a bucket, by its upper bound, without the empty ones."""
+    """Return upper bound -> count for the non-empty buckets of a histogram."""
     return {bound: count for bound, count in zip([*bounds, float("inf")], state, strict=False) if count}
 
 
@@ -77,7 +77,7 @@ def test_names_follow_the_rules_and_none_comes_twice() -> None:
         assert metric.help.endswith((".", "0."))
         assert bool(metric.buckets) == (metric.kind is Kind.HISTOGRAM)
         assert metric.kind is not Kind.HISTOGRAM or metric.unit == "seconds"
-        # The labels `layer` and `slot` are given by who exports; there is one more where there are several values.
+        # The exporter adds the labels `layer` and `slot`. A metric with several values has one more label.
         own = [label for label in metric.labels if label not in SLICE_LABELS] or (
             ["layer"] if metric.labels == ("layer",) else []
         )
@@ -96,7 +96,7 @@ def test_every_machine_counts_what_the_list_says_of_its_layer(layer: str) -> Non
     measures.saw([(to, 0, 1, 10) for to in (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT, COORDINATOR)], 1, 1)
     writes = Config(output=OutputSettings(path="output"))
     gauges = make_machine(Peer(layer, 3), 1, writes).gauges() | measures.totals() | {"view_epoch": 7}
-    gauges["certificate_expires_seconds"] = 1  # the shell's
+    gauges["certificate_expires_seconds"] = 1  # normally set by the actor
     found = list(series_of(layer, 3, gauges, measures.histograms()))
     expected = {metric.name for metric in METRICS if layer in metric.layers}
     assert expected <= {series.metric.name for series in found}
@@ -158,7 +158,7 @@ def test_a_histogram_is_exported_in_seconds_and_cumulative() -> None:
 def test_the_delay_of_each_notification_is_that_of_its_publication(several: int) -> None:
     measures = Measures(CONNECTION_POINT, 1000)
     now_us = 100 * SECOND
-    # Run 0 came 1 ms ago, run 1 2 ms, and so on; publication k is of run k, and notifies k + 1 clients.
+    # Run k arrived k + 1 ms ago. Publication k belongs to run k and notifies k + 1 clients.
     times = [now_us - 1000 * (age + 1) for age in range(several)]
     notified = [publication for publication in range(several) for _ in range(publication + 1)]
     measures.took(Received(Peer(EXIT_POINT, 0), deliver(times, list(range(several)), notified)), now_us, 5_000)

@@ -1,4 +1,4 @@
-"""configs/rules: what Prometheus records and alerts on. promtool's simulation makes each alert fire, and not fire."""
+"""Tests of the Prometheus rules in configs/rules. promtool simulates a firing and a quiet case for each alert."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ needs_promtool = pytest.mark.skipif(PROMTOOL is None, reason="promtool (Debian p
 
 
 def rules(name: str) -> list[dict[str, Any]]:
-    """Return the rules of a file."""
     document = yaml.safe_load((RULES / name).read_text(encoding="utf-8"))
     return [rule for group in document["groups"] for rule in group["rules"]]
 
@@ -32,7 +31,7 @@ RECORDED = {rule["record"] for rule in rules("recording.yml")}
 
 
 def promtool(*arguments: str) -> str:
-    """Run promtool and return what it says; fail if it finds fault."""
+    """Run promtool and return its output. Fail the test if promtool reports an error."""
     assert PROMTOOL is not None
     done = subprocess.run([PROMTOOL, *arguments], capture_output=True, text=True, cwd=ROOT, timeout=240, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""A small MQTT client for tests: it sends packets, and waits for those that come back."""
+"""A minimal MQTT client for tests, which sends raw packets and waits for replies."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ P = TypeVar("P")
 
 
 class Device:
-    """One connection. `came`: packets that were not waited for yet."""
+    """One MQTT client connection. `came` buffers received packets that the test has not consumed yet."""
 
     opened: ClassVar[list[Device]] = []
 
@@ -37,7 +37,7 @@ class Device:
         self._packets = PacketReader(1 << 24, version=version, topic_aliases=1000)
 
     async def connect(self, port: int, client_id: str = "device", **fields: Any) -> Device:
-        """Connect and log in; the answer is in `answer`."""
+        """Connect and log in. The CONNACK is stored in `answer`."""
         self._reader, self._writer = await asyncio.open_connection("127.0.0.1", port)
         self.opened.append(self)
         self.send(ConnectPacket(version=self.version, client_id=client_id, **fields))
@@ -45,11 +45,11 @@ class Device:
         return self
 
     def send(self, *packets: Packet) -> None:
-        """Send packets in one piece."""
+        """Send the packets in a single write."""
         self._writer.write(b"".join(encode(packet, self.version) for packet in packets))
 
     async def get(self, kind: type[P]) -> P:
-        """Return the next packet of this kind; others stay in `came`."""
+        """Wait for the next packet of this type. Other packets stay buffered in `came`."""
         async with asyncio.timeout(10):
             while True:
                 for place, packet in enumerate(self.came):
@@ -63,7 +63,7 @@ class Device:
     async def subscribe(
         self, *topics: str | TopicRequest, properties: Properties = NO_PROPERTIES
     ) -> tuple[Reason, ...]:
-        """Subscribe, with QoS 2 where nothing else is said; return the reasons of SUBACK."""
+        """Subscribe, with QoS 2 by default, and return the SUBACK reason codes."""
         asked = tuple(one if isinstance(one, TopicRequest) else TopicRequest(one, 2) for one in topics)
         self.send(SubscribePacket(1, asked, properties))
         return (await self.get(SubackPacket)).reasons
@@ -75,7 +75,7 @@ class Device:
 
     @classmethod
     async def close_all(cls) -> None:
-        """Close all connections, as a test ends."""
+        """Close all open connections at the end of a test."""
         opened = cls.opened[:]
         cls.opened.clear()
         for device in opened:
@@ -84,11 +84,11 @@ class Device:
                 await device._writer.wait_closed()
 
     def drop(self) -> None:
-        """End the connection without a word."""
+        """Abort the connection without sending DISCONNECT."""
         self._writer.transport.abort()
 
     async def ended(self) -> list[Packet | BrokenStream]:
-        """Wait until the other side has closed; return what came before."""
+        """Wait until the broker closes the connection, and return the unconsumed packets."""
         async with asyncio.timeout(10):
             while data := await self._reader.read(1 << 16):
                 self.came += self._packets.feed(data)

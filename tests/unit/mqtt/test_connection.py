@@ -1,4 +1,4 @@
-"""MQTT clients at the connection points of a whole cluster: what they get from each other and from the SDK."""
+"""Tests of message exchange between MQTT clients and SDK clients on a complete cluster."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Body = Callable[[LocalCluster, int, int], Awaitable[None]]
 
 
 def in_cluster(body: Body, **options: object) -> None:
-    """Run the body with a cluster and the ports of two connection points."""
+    """Call `body` with a running cluster and the ports of its two connection points."""
 
     async def go() -> None:
         if "config" not in options:
@@ -60,7 +60,7 @@ def test_every_quality_of_service(version: int) -> None:
         assert (await sensor.get(PubackPacket)).packet_id == 7
         sensor.send(PublishPacket("air/28", b"two", 2, packet_id=8))
         assert (await sensor.get(PubrecPacket)).packet_id == 8
-        sensor.send(PublishPacket("air/28", b"two", 2, duplicate=True, packet_id=8))  # it has not heard the answer
+        sensor.send(PublishPacket("air/28", b"two", 2, duplicate=True, packet_id=8))  # as if the PUBREC was lost
         assert (await sensor.get(PubrecPacket)).packet_id == 8
         sensor.send(PubrelPacket(8))
         assert await sensor.get(PubcompPacket) == PubcompPacket(8)
@@ -83,7 +83,7 @@ def test_what_is_retained() -> None:
             sensor.send(PublishPacket("lamp/1", payload, 1, retain=True, packet_id=1))
             await sensor.get(PubackPacket)
         late = await Device().connect(other, "late")
-        for _ in range(2):  # whoever subscribes again gets it again
+        for _ in range(2):  # resubscribing delivers the retained message again
             await late.subscribe("lamp/#")
             got = await late.get(PublishPacket)
             assert (got.payload, got.retain) == (b"new", True)

@@ -1,4 +1,4 @@
-"""The filters of MQTT clients are held to the configured limits."""
+"""Tests that the configured filter limits apply to MQTT clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The will of a user of a token or a directory, at a connection point where that user has never logged in."""
+"""Tests of wills of token or directory users, at a connection point where the user has never logged in."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def install(world, **changes):
 
 
 def connected(source, user="ana"):
-    """Return a world, a subscriber, and a device with a will at the other connection point."""
+    """Return a simulated cluster, a subscriber, and a device with a will on the other connection point."""
     world = MqttWorld(0, [])
     world.assembly.checker = lambda _: DirectoryAnswer("lamp")
     world.wait(1)

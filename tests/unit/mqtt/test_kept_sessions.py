@@ -1,4 +1,4 @@
-"""Sessions that outlive their connections, at whichever connection point the client comes back."""
+"""Tests of persistent MQTT sessions, which a client can resume at any connection point."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ HOUR = Properties(session_expiry_interval=3600)
 
 
 async def publish(port: int, *payloads: bytes, qos: int = 1) -> None:
-    """Publish to `air/28`, and wait until everybody has it."""
+    """Publish to `air/28` and wait for the broker's acknowledgements."""
     sensor = await Device(4).connect(port, "sensor")
     for payload in payloads:
         sensor.send(PublishPacket("air/28", payload, qos, packet_id=1))
@@ -103,7 +103,7 @@ def test_a_session_ends_when_the_client_says_so() -> None:
         assert not second.answer.session_present
         second.send(DisconnectPacket())
         await second.ended()
-        third = await Device().connect(one, "phone", clean_start=False)  # takes it up, and ends it
+        third = await Device().connect(one, "phone", clean_start=False)  # resumes the session and ends it
         assert third.answer.session_present
         third.send(DisconnectPacket())
         await third.ended()
@@ -135,7 +135,7 @@ def test_the_way_to_the_home_changes_with_the_cluster() -> None:
         phone = await Device().connect(other, "phone", **kept)
         for step in ({"access_points": 2}, {"access_points": 1, "matchers": 1}, {"connection_points": 1}):
             if step == {"connection_points": 1}:
-                phone.drop()  # where it is connected goes away
+                phone.drop()  # its connection point is being removed
                 phone = await Device().connect(one, "phone", **kept)
             scaling = asyncio.create_task(cluster.admin.scale(**step))
             batch = [expected_one for expected_one in sorted(expected) if expected_one not in found][:20]
@@ -177,7 +177,7 @@ def test_users_find_their_sessions_elsewhere() -> None:
 
 @pytest.mark.parametrize("crashed", [0, 1])
 def test_a_connection_point_dies(crashed: int) -> None:
-    """0 is the home of the session, 1 the one that its client is connected to."""
+    """Connection point 0 stores the session, and the client is connected to connection point 1."""
 
     async def body(cluster: LocalCluster, one: int, other: int) -> None:
         kept = {"clean_start": False, "properties": HOUR}
@@ -186,7 +186,7 @@ def test_a_connection_point_dies(crashed: int) -> None:
         first.drop()
         phone = await Device().connect(other, "phone", **kept)
         await publish(other, b"1")
-        await phone.get(PublishPacket)  # and it is not acknowledged
+        await phone.get(PublishPacket)  # left unacknowledged
         crash(cluster, cluster._assembly.connection_points()[crashed])
         await phone.ended()
         async with asyncio.timeout(10):
@@ -216,7 +216,7 @@ def test_exchanges_go_on_under_their_packet_identifiers() -> None:
         assert await again.get(PubrelPacket) == PubrelPacket(released.packet_id)
         for packet in unanswered:
             assert await again.get(PublishPacket) == replace(packet, duplicate=True)
-        # The first is a repetition; the second is another message, as a device that has restarted may send it.
+        # The first packet is a retransmission. The second reuses a packet id for a new message, as after a restart.
         again.send(replace(sent[1], duplicate=True), replace(sent[2], payload=b"new"))
         assert await again.message() == ("air/1", b"new")
 
@@ -263,7 +263,7 @@ def test_a_permission_holds_for_wills_repetitions_and_the_brokers_figures() -> N
             device.drop()
         assert await watcher.message() == ("mine", b"gone")
         await watcher.subscribe("$SYS/#")
-        assert (await watcher.message())[0] == "$SYS/broker/bytes/sent"  # the last of all figures
+        assert (await watcher.message())[0] == "$SYS/broker/bytes/sent"  # the last $SYS metric
 
     in_cluster(body, users=users)
 

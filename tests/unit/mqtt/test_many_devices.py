@@ -1,4 +1,4 @@
-"""Many small devices: the fast codecs give what the general ones give, and periodic work reaches every connection."""
+"""Tests with many devices: the fast codecs agree with the general ones, and periodic work reaches every connection."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from cluster.testing.assembly import Assembly
 
 
 class Fleet:
-    """A cluster with MQTT 5 clients, known by number. Client 0 subscribes to everything."""
+    """A cluster with numbered MQTT 5 clients. Client 0 subscribes to everything."""
 
     def __init__(self, devices, flow=None, limits=None, **login):
         self.written = defaultdict(bytearray)
@@ -96,7 +96,7 @@ class Fleet:
 
 
 def all_received(seed):
-    """Return all that each client gets as devices publish and subscribe at random."""
+    """Publish and subscribe at random, and return everything that each client received."""
     rng, fleet = random.Random(seed), Fleet(4)
     for packet_id in range(1, 150):
         number, qos, flags = rng.randint(1, 4), rng.randrange(2), [rng.random() < 0.3 for _ in range(3)]
@@ -217,7 +217,7 @@ def test_of_many_devices_exactly_the_silent_ones_are_closed_and_the_gauges_follo
 
 
 def test_a_device_takes_less_than_16_kb_in_all_machines():
-    """The socket takes 2 kB more; the goal is 20."""
+    """The budget is 20 kB per device, including 2 kB for the socket, which this test does not measure."""
 
     def held(devices):
         tracemalloc.start()

@@ -1,4 +1,4 @@
-"""Many or long subscriptions of one client are read in portions, so that others are served in between."""
+"""Tests that a client's many or long subscriptions are parsed in batches, so that other clients are not starved."""
 
 from unittest.mock import Mock
 
@@ -28,7 +28,7 @@ KEPT = {"clean_start": False, "properties": Properties(session_expiry_interval=6
 
 @pytest.fixture
 def reads(monkeypatch):
-    """For each event of a machine, how many texts were read in it."""
+    """Record how many subscription texts are parsed during each state machine event."""
     counts, handle, read = [], Role.handle, Mock(wraps=subscribing.read_subscription)
 
     def counting(role, event):

@@ -1,4 +1,4 @@
-"""What real devices send becomes the attributes that a user would filter on, and the way back."""
+"""Tests of converting real device payloads to filterable attributes, and attributes back to MQTT messages."""
 
 from __future__ import annotations
 
@@ -111,12 +111,12 @@ DEVICES = [
 @pytest.mark.parametrize(("name", "rule", "topic", "payload", "expected"), DEVICES, ids=[one[0] for one in DEVICES])
 def test_devices(name: str, rule: PayloadRule | None, topic: str, payload: str, expected: dict[str, object]) -> None:
     reader = PayloadReader((rule,) if rule else ())
-    for _ in range(2):  # the second time the topic is known
+    for _ in range(2):  # the second pass finds the topic in the cache
         found = reader.attributes(topic, payload.encode())
         assert {one: value for one, value in found.items() if one != "topic"} == expected
         assert found["topic"] == topic
     assert reader.left_out == 0
-    AttributePacker().pack(found)  # what a publication of the SDK may hold
+    AttributePacker().pack(found)  # the attributes are also valid in an SDK publication
 
 
 def attributes(payload: bytes, topic: str = "t") -> dict[str, object]:
@@ -255,7 +255,7 @@ def test_publications_of_the_sdk_reach_mqtt(
     published: dict[str, object], topic: str, payload: dict[str, object]
 ) -> None:
     assert message_of(published, "lab") == (topic, json.dumps(payload, separators=(",", ":")).encode())
-    # What MQTT gets and sends again has the same attributes.
+    # A message that an MQTT client receives and republishes keeps its attributes.
     again = PayloadReader().attributes(*message_of(published, "lab"))
     assert {name: value for name, value in again.items() if name != "topic"} == {
         name: value for name, value in payload.items() if name != "topic"

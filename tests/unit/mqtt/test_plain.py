@@ -1,4 +1,4 @@
-"""The paths for plain readings give what the general ones give, also in recoveries and view changes."""
+"""Tests that the fast paths for simple readings agree with the general paths, also in recoveries and view changes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_plain_packet_is_read_like_any_other(version, settings):
 
 
 def notify(rng, sizes):
-    """Return notifications with payloads of these sizes, for subscriptions of which the last one is not open."""
+    """Build notifications with these payload sizes. The last of the subscriptions they refer to is not open."""
     publications = [
         msgspec.msgpack.encode(
             payload_attributes(

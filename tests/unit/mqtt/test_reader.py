@@ -1,4 +1,4 @@
-"""What breaks the protocol, and which reason the peer gets."""
+"""Tests of MQTT protocol violations and the reason code that each produces."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def logged_in(version: int, **options: int) -> PacketReader:
 
 
 def packet(first: int, *fields: bytes | int | str) -> bytes:
-    """Return a packet of bytes, single bytes, and strings with their length in front."""
+    """Build a raw packet from bytes, integers (one byte each) and length-prefixed strings."""
     body = b""
     for one in fields:
         if isinstance(one, str):
@@ -86,7 +86,7 @@ BREACHES = [
     (5, packet(0x82, ID, 6, 0x0B, b"\x80\x80\x80\x80\x01", "a", 0), MALFORMED, "more than four bytes"),
     (5, packet(0x82, 0, 0, 0, "a", 0), PROTOCOL_ERROR, "identifier 0"),
     (5, packet(0x80, ID, 0, "a", 0), MALFORMED, "flags that are reserved"),
-    # answers, and the rest
+    # Acknowledgements and other packets
     (5, packet(0x40, ID, 0x92), PROTOCOL_ERROR, "PUBACK has the reason 0x92"),
     (5, packet(0x40, ID, 0, 0, 0), MALFORMED, "longer than its fields"),
     (4, packet(0x40, ID, 0), MALFORMED, "longer than its fields"),
@@ -168,7 +168,7 @@ def test_a_password_alone_is_allowed_from_version_5_on() -> None:
 def test_a_packet_over_the_limit_is_refused_at_its_header() -> None:
     for first in (0x30, 0x82):
         reader = logged_in(4, packet_bytes=200)
-        assert reader.feed(bytes((first, 0xC5, 0x01)))[:1] == []  # 197 and 3 bytes
+        assert reader.feed(bytes((first, 0xC5, 0x01)))[:1] == []  # 197 bytes of body and 3 of header
         assert reader.pending == 3
         reader = logged_in(4, packet_bytes=200)
         (broken,) = reader.feed(bytes((first, 0xC6, 0x01)))

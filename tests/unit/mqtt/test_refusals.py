@@ -1,4 +1,4 @@
-"""What MQTT clients are told that may not do something, or whose connection ends."""
+"""Tests of the reason codes and messages that MQTT clients receive when they are refused or disconnected."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from tests.unit.mqtt.test_connection import in_cluster
 
 
 def connected(*packets: Packet) -> MqttConnection:
-    """Return a client's connection after these packets."""
+    """Return an MqttConnection that has processed these packets."""
     connection = MqttConnection(1, MqttSettings(), KnownTopics(), PayloadReader(), has_users=False)
     connection.received(b"".join(encode(packet, 5) for packet in packets), 1)
     return connection

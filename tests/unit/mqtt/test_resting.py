@@ -1,4 +1,4 @@
-"""Connections that rest between sweeps keep their deadlines."""
+"""Tests that idle connections still time out on schedule although the periodic sweep skips them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.mqtt.test_many_devices import Fleet
 
 READING = encode(PublishPacket("t", b"1"), 5)
 TEN = range(1, 11)
-"""One connection for each pass in which a rest can end."""
+"""Ten device numbers, one for each sweep pass in which an idle connection can be checked again."""
 
 
 def assert_closed_after(fleet, milliseconds):
@@ -26,7 +26,7 @@ def assert_closed_after(fleet, milliseconds):
 
 @pytest.fixture
 def fleet():
-    """Resting devices, so many that a pass takes 250 ms."""
+    """Return a fleet of idle devices, large enough that one sweep pass takes 250 ms."""
     made = Fleet(300, keep_alive=30)
     made.send(dict.fromkeys(TEN, READING))
     made.wait(1000)

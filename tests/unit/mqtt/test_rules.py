@@ -1,4 +1,4 @@
-"""Rules behind `then` in MQTT subscriptions, and the messages that their results become."""
+"""Tests of rules after `then` in MQTT subscriptions, and of the MQTT messages that carry their results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared subscriptions: one member of a group gets each message, over connection points and within its permission."""
+"""Tests that each message reaches one authorised member of a shared subscription, across connection points."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def member(port, name, *topics, version=5, where="", **login):
 
 
 async def shares(port, devices, count=100, **login):
-    """Publish numbers; return those that each device has got."""
+    """Publish `count` numbered messages and return the numbers that each device received."""
     sensor = await Device().connect(port, "sensor", **login)
     sensor.send(*(PublishPacket(f"air/u{n % 2}", b"%d" % n) for n in range(count)), PublishPacket("end", b""))
     found = [[] for _ in devices]

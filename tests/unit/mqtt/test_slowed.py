@@ -27,7 +27,7 @@ SECRETS = (str(stored_secret("made")),)
 
 
 def limited(limits, **login):
-    """Return a world, a subscriber, and a device with these limits."""
+    """Return a simulated cluster, a subscriber, and a device with these rate limits."""
     world = MqttWorld(0, [])
     roles = {"lamp": Role({}, "all", "all", limits), "operator": Role({}, "all", "all")}
     users = document.encode(UsersDocument(roles, {name: User(name, SECRETS) for name in roles}))

@@ -1,4 +1,4 @@
-"""Where a client of MQTT can write a filter on the content, and what it gets for it."""
+"""Tests of the ways to put a content filter in an MQTT subscription, and of the messages then delivered."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_user_property_counts_for_every_topic_filter() -> None:
 
 
 def test_clients_that_match_topics_again_find_an_echoed_one() -> None:
-    """Home Assistant, Node-RED and Telegraf hand a message on if what they have subscribed to matches its topic."""
+    """Home Assistant, Node-RED and Telegraf only pass on a message whose topic matches one of their topic filters."""
     text = "where/no2 > 40/air/#"
     check_topic_filter(text)
     found = read_subscription(text, NO_PROPERTIES)

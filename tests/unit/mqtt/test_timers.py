@@ -1,4 +1,4 @@
-"""What depends on time, on a simulated clock: delayed wills, the longest keep-alive, the figures below `$SYS`."""
+"""Tests of MQTT timers on a simulated clock: delayed wills, the maximum keep-alive and the `$SYS` metrics."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.properties.mqtt_world import KeptClient, MqttWorld
 
 
 class Scripted(KeptClient):
-    """A client that connects once, and sends what the test says."""
+    """A client that connects once and sends only the packets that the test supplies."""
 
     reconnects = False
 

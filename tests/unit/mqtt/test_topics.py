@@ -1,4 +1,4 @@
-"""Topic filters: what they match, the same as filters of our language, and which are none."""
+"""Tests of MQTT topic filters: matching, translation to Kittiwake filters, and validation."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_filters_of_our_language_match_what_topic_filters_match() -> None:
         check_topic_filter(topic_filter)
         expected = topic_matches(topic_filter, topic)
         found = found_by_filter(topic_filter, topic)
-        # `#` behind a word that stands behind a `+`: more is found than is asked for.
+        # For a filter such as `+/word/#`, the translated filter matches a superset of the topics.
         loose = levels[-1] == "#" and "+" in levels and levels[-2] != "+"
         assert found >= expected if loose or "+" in levels[:-2] else found == expected, (topic_filter, topic)
         hits += expected

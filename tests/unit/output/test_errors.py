@@ -1,4 +1,4 @@
-"""Logs of matched output where something is in the way: the error names the file, and what was written stays."""
+"""Tests of I/O errors and corruption in matched output: the error names the file, and written rows survive."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ FOLDER = slot_folder(1)
 
 
 def vanish(disk: Disk, kind: str, times: int = 1_000) -> None:
-    """Have files with this in their name be gone when they are read, the first so many times."""
+    """Make the first `times` reads of files whose name contains `kind` fail as if the file were missing."""
     read = disk.read
     left = times
 
@@ -52,7 +52,7 @@ def path_of(disk: Disk, kind: str) -> str:
 
 
 def copied(disk: Disk, path: str, to: str) -> Disk:
-    """Return a copy of the disk, with one file under another name as well."""
+    """Return a copy of the disk in which the file `path` also exists as `to`."""
     twin = disk.copy()
     twin.files[to] = twin.files[path]
     return twin
@@ -180,7 +180,7 @@ def test_a_log_that_ends_before_what_was_committed_is_told_and_not_believed() ->
 
 
 def merged(disk: Disk) -> None:
-    """Merge all segments of a day; the former ones are gone."""
+    """Merge all segments of a day and delete the originals."""
     writer = SlotWriter(disk, disk, 1, Claim("run", 2), SETTINGS)
     while writer.tidying.step(START_US / 1e6, everything=True):
         pass
@@ -240,7 +240,7 @@ def test_a_check_passes_over_what_retention_removes_under_it() -> None:
 
 
 def unsealed(seed: int = 3) -> tuple[Disk, list[tuple[str, int]]]:
-    """Return a disk whose writer has died before it sealed anything, and what it wrote."""
+    """Return a disk whose writer crashed before sealing a segment, and the rows that it wrote."""
     rng, disk, sequences = random.Random(seed), Disk(), dict[str, int]()
     writer = SlotWriter(disk, disk, 1, Claim("run", 1), SETTINGS)
     writer.name_clients([(CLIENT, "lab")], [])
@@ -288,7 +288,7 @@ def test_files_of_names_that_are_begun_anew_are_looked_for_again() -> None:
 
 
 class Failing:
-    """A file whose next write ends in an error, after half of it."""
+    """A file whose next write stores half of the data and then fails."""
 
     def __init__(self, file: File, error: int) -> None:
         self._file = file
@@ -306,7 +306,7 @@ class Failing:
 
 
 def begun() -> tuple[Disk, SlotWriter, Callable[[], int]]:
-    """Return a writer, and what has it append a few rows and returns how many there are by then."""
+    """Return a disk, a writer, and a function that appends a few rows and returns the total row count."""
     rng, disk, sequences, rows = random.Random(4), Disk(), dict[str, int](), 0
     writer = SlotWriter(disk, disk, 1, Claim("run", 1), SETTINGS)
 
@@ -321,7 +321,7 @@ def begun() -> tuple[Disk, SlotWriter, Callable[[], int]]:
 
 
 def whole(disk: Disk, kind: str) -> list[Record]:
-    """Return the records of the newest file of a kind, in which there is nothing else."""
+    """Return the records of the newest file of a kind, and assert that the file has no other bytes."""
     found = scan(disk.read(path_of(disk, kind)), each_synced=True)
     assert (found.damaged, found.torn) == ([], None)
     return [place.record for place in found.whole]
@@ -381,7 +381,7 @@ def test_marks_that_find_no_room_are_written_when_there_is_some(error: int) -> N
 
 
 def left_behind(place: Path, *slots: int) -> LocalDisk:
-    """Have writers of these slots die before they sealed; each has one record."""
+    """Simulate writers of these slots that each write one record and crash before sealing."""
     disk = LocalDisk(place)
     for slot in slots:
         writer = SlotWriter(disk, disk, slot, Claim("run", 1), SETTINGS)
@@ -394,7 +394,7 @@ def test_a_slot_that_is_played_again_while_it_is_sealed_is_its_players(tmp_path:
     disk = left_behind(tmp_path, 1, 2)
 
     class Slow(LocalDisk):
-        """While a segment is written another writer takes over."""
+        """A disk on which another writer takes over while a segment is being written."""
 
         taken: SlotWriter | None = None
 
@@ -419,7 +419,7 @@ def test_a_slot_whose_files_cannot_be_read_is_named_and_holds_up_no_other(tmp_pa
     rows = read_wal(disk, 2, 0)[0].next
 
     class Worn(LocalDisk):
-        """Nothing can be read of slot 1's write-ahead files."""
+        """A disk on which every read of slot 1's write-ahead files fails."""
 
         def read(self, path: str) -> bytes:
             if "slot-00001/wal" in path:

@@ -1,4 +1,4 @@
-"""Rows, segments and the reader of matched output; client names; the commands that look at a log."""
+"""Tests of matched output: rows, segments, the reader, client names, and the commands that inspect a log."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_offsets_go_on_and_slots_are_apart(tmp_path: Path) -> None:
 
 
 def test_any_pyarrow_or_fsspec_file_system_will_do(tmp_path: Path) -> None:
-    """Segments and manifests go there; write-ahead files stay here."""
+    """Segments and manifests go to the given file system. Write-ahead files stay on the local disk."""
     place = f"memory://test-{tmp_path.name}/output"
     disk = open_disk(place)
     assert isinstance(disk, RemoteDisk)
@@ -108,7 +108,7 @@ def test_any_pyarrow_or_fsspec_file_system_will_do(tmp_path: Path) -> None:
 
 
 class Remembering(MemoryFileSystem):
-    """A file system of fsspec that lists a folder once, as those of object stores do unless they are told not to."""
+    """An fsspec file system that caches directory listings, as object store file systems do by default."""
 
     protocol = "remembering"
 
@@ -147,7 +147,7 @@ def test_a_folder_without_a_log_is_told(tmp_path: Path) -> None:
 
 
 def test_writing_does_not_load_pandas() -> None:
-    """It takes a second and more, in which an exit point would answer nobody."""
+    """Importing pandas would block the exit point for a second or more."""
     import subprocess
 
     code = (

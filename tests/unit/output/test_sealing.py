@@ -1,4 +1,4 @@
-"""Sealing shares the interpreter with the exit point: it is exact, and never long without a breath."""
+"""Tests that sealing a segment is exact and regularly yields the interpreter, which it shares with the exit point."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NAMES = {1: "lab", 2: "hall", 3: "roof"}
 
 
 def record(offset: int, matching: list[dict[int, list[int]]]) -> Rows:
-    """Return a record of publications; of each, the numbers that match, by client."""
+    """Build a record. `matching` has one dict per publication: client -> matching subscription numbers."""
     payloads = [msgspec.msgpack.encode({"n": offset + place}) for place in range(len(matching))]
     hits = MatcherHits(
         np.arange(len(matching), dtype=U32).tobytes(),
@@ -61,7 +61,7 @@ def test_what_matched_is_listed_ascending_however_much_it_is(most: int) -> None:
 
 @pytest.mark.parametrize(("rows", "numbers"), [(3 * sealing.PIECE_ROWS, 1), (200, 5000)])
 def test_it_breathes_by_what_rows_cost(rows: int, numbers: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between two breaths no more is done than a millisecond is reckoned for, and one row; no piece is larger."""
+    """Sealing yields after at most an estimated millisecond of work plus one row. Chunks have the same bound."""
     work: list[int] = [0]
     pieces: list[tuple[int, int]] = []
     add, table = sealing.RowColumns.add, sealing.RowColumns.table

@@ -1,4 +1,4 @@
-"""Exit points that write, as shells over sockets: stored, taken over, sealed at the end."""
+"""Tests of exit point actors that write matched output, over sockets: `stored` acks, takeover and final sealing."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_no_room_is_told_to_those_who_asked_and_to_nobody_else(tmp_path: Path, m
 
 
 def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have the writer's disk take half of what is written, and no more."""
+    """Simulate a full disk, which accepts only half of the written data."""
     import errno
 
     file: Any = writer._writer._file
@@ -153,7 +153,7 @@ def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_clock_that_is_months_ahead_removes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, running: bool
 ) -> None:
-    """Before the exit point starts, or while it runs."""
+    """Covers both cases: before the exit point starts, and while it is running."""
     now_s = time.time()
     row = Row(0, 1, "city", 1, 1, None, round(now_s * 1e6), round(now_s * 1e6), {"no2": 1}, [1], ["lab"])
     write_rows(LocalDisk(tmp_path / "output"), 0, [row])

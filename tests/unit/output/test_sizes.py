@@ -1,4 +1,4 @@
-"""Matched output whose rows take far more memory than its files: a text that repeats is in a file once."""
+"""Tests of matched output whose rows are far larger in memory than on disk, where repeated text is stored once."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from tests.written_rows import write_rows
 TEXT = "x" * 1000
 NOW_S = 1_500_000_000.0
 SMALL = TidySettings(grace_s=0.0, memory_bytes=100_000, rows=10_000)
-"""Merges what takes less than 100 kB in memory: about 80 rows that have the text."""
+"""Settings that limit a merge to 100 kB of memory, about 80 rows that contain TEXT."""
 
 
 def written(disk: LocalDisk, segments: int, rows: int, text: str = TEXT) -> Log:
-    """Return a log of as many segments, all of one day; each row has the text and a number of its own."""
+    """Write and return a log with `segments` segments for one day. Each row has `text` and a unique number."""
     for first in range(0, segments * rows, rows):
         made = [row(10 + number, {"n": number, "text": text}) for number in range(first, first + rows)]
         write_rows(disk, 1, [one._replace(time_accepted_us=int(NOW_S * 1e6)) for one in made])
@@ -48,7 +48,7 @@ def written(disk: LocalDisk, segments: int, rows: int, text: str = TEXT) -> Log:
 
 
 def numbers_in(log: Log) -> list[int]:
-    """Return the rows' own numbers, slot 1 from the first to the last."""
+    """Return the unique number of each row in slot 1, in log order."""
     there = log.slots()[1]
     tables = log.rows(1, there.first, there.next, ["offset", "integers", "strings"])
     found = [one for table in tables for one in table.to_pylist()]
@@ -58,7 +58,7 @@ def numbers_in(log: Log) -> list[int]:
 
 
 def tidied(disk: LocalDisk, settings: TidySettings = SMALL) -> Tidying:
-    """Merge and split until there is nothing to do."""
+    """Merge and split segments until no work remains."""
     tidying = Tidying(SlotLog(disk, 1, Claim("tidy", 0)), settings)
     for _ in range(100):
         if not tidying.step(NOW_S, everything=True):
@@ -68,7 +68,7 @@ def tidied(disk: LocalDisk, settings: TidySettings = SMALL) -> Tidying:
 
 
 def uncounted(disk: LocalDisk) -> None:
-    """Have the manifest not say what rows take in memory, as one of a release that did not count it."""
+    """Remove the in-memory sizes from the manifest, to imitate an older release that did not record them."""
     log = SlotLog(disk, 1, Claim("old", 0))
     held = list(log.manifest.segments.values())
     plain = [msgspec.structs.replace(one, memory=0, step=0) for one in held]
@@ -77,7 +77,7 @@ def uncounted(disk: LocalDisk) -> None:
 
 
 def one_file(disk: LocalDisk) -> Segment:
-    """Merge everything into one segment, whatever it takes in memory; the manifest does not say how much."""
+    """Merge all rows into one segment regardless of memory use, and omit its in-memory size from the manifest."""
     tidied(disk, TidySettings(grace_s=0.0))
     uncounted(disk)
     (segment,) = log_on(disk).segments()
@@ -201,12 +201,12 @@ def test_a_large_write_ahead_file_is_sealed_in_portions(dies_after: int, monkeyp
     for _ in range(10):
         matched, named = record(rng, sequences)
         writer.append([matched], 0)
-        writer.sync()  # so that what does not fit later is damage, and not the end of the file
+        writer.sync()  # so that a later bad record counts as corruption, not as a torn tail
         written += len(named)
     (whole,) = read_wal(disk, 1, 0)
     lost = whole.rows[4]
     data = disk.files[whole.path].data
-    data[scan(bytes(data), each_synced=True).whole[5].begin + 20] ^= 1  # the first record is no row
+    data[scan(bytes(data), each_synced=True).whole[5].begin + 20] ^= 1  # the first record is not a row
     monkeypatch.setattr("cluster.output.slot_writer.CHUNK_BYTES", 300)
     commits = 0
     commit = SlotLog.commit
@@ -324,7 +324,7 @@ def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its
         assert told.errors == []
         assert f"{segments[18].path} is left as it is, and not merged: its checksum is" in caplog.text
         assert read_newest(LocalDisk(place), 1).next == rows
-        written(LocalDisk(place), 16, 2)  # or the next one would have too few to merge
+        written(LocalDisk(place), 16, 2)  # give the next writer enough segments to merge
         rows += 32
 
 
@@ -348,7 +348,7 @@ def test_what_merging_has_used_is_given_back(tmp_path: Path, monkeypatch: pytest
 
 
 class _Told:
-    """What a writer says, and what ended it."""
+    """Records a writer's reports and the error that stopped it."""
 
     def __init__(self) -> None:
         self.events: list[Any] = []

@@ -1,4 +1,4 @@
-"""Madrid's files: every valid value once, in time order; everything else in the report with its place."""
+"""Tests of reading Madrid's data files: valid values appear once in time order, and others are reported by location."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ REAL = Path(__file__).parents[4] / "shared" / "data" / "madrid-air-2017"
 
 
 def row(station: int, magnitude: int, day: str, cells: list[tuple[str, str]] | None = None) -> str:
-    """A row whose hours hold the hour's number, all valid, unless cells say otherwise."""
+    """Build a CSV row. By default each hour's cell is valid and holds the number of that hour."""
     cells = cells or [(f"{hour:05}", "V") for hour in range(1, 25)]
     year, month, date_ = day.split("-")
     return f"28;079;{station};{magnitude};x;{year};{month};{date_};" + ";".join(f"{v};{f}" for v, f in cells)

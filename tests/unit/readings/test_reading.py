@@ -1,4 +1,4 @@
-"""A publication's attributes as readings: which numbers count, the station's name, which time is believed."""
+"""Tests of extracting readings from a publication's attributes: numeric values, station name and timestamp."""
 
 import pytest
 

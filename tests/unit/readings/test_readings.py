@@ -1,4 +1,4 @@
-"""CSV, JSON lines, the generator, and the choice between formats."""
+"""Tests of the CSV and JSON Lines readers, the reading generator, and format selection."""
 
 from __future__ import annotations
 

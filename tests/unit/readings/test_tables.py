@@ -1,4 +1,4 @@
-"""Tables as spreadsheets, loggers and people save them: what each is read as, or why it is refused."""
+"""Tests of parsing tables saved by spreadsheets, data loggers and people, and of the errors for invalid tables."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def read(tmp_path: Path, text: str | bytes, /, **options: object) -> CsvFile:
 
 
 def column(*cells: str, decimal: str = ".") -> list[object]:
-    """Return what the cells are in a column of their own."""
+    """Return the values parsed from these cells when they form one column."""
     evidence = Evidence()
     evidence.add(cells, range(len(cells)))
     found = Column("c", kind_of(evidence), decimal).read(cells)

@@ -1,4 +1,4 @@
-"""Times in any spelling, and readings in the order of their times."""
+"""Tests of parsing timestamps in various formats, and of sorting readings by time."""
 
 from __future__ import annotations
 

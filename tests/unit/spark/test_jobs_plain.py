@@ -1,4 +1,4 @@
-"""What of the jobs needs no Spark: limits, transitions, sums of batches, tables on disk, options, parts of the page."""
+"""Tests of job code that runs without Spark: limits, transitions, batch sums, tables, options and report parts."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_a_missing_list_of_limits(tmp_path: Path) -> None:
 
 
 def test_a_job_without_limits_that_it_can_judge_says_so() -> None:
-    log: Any = None  # it is not looked at before
+    log: Any = None  # the job fails before it reads the log
     for job in (exceedances.batch, exceedances.follow):
         with pytest.raises(ConfigError, match=r"limits: none$"):
             job(log, JobOptions(limits=Limits(limits=())))
@@ -255,7 +255,7 @@ def at(seconds: float) -> datetime:
 
 SEEN = [
     EpochSeen(1, at(0), at(20)),
-    EpochSeen(2, at(19), at(23)),  # another slot still releases what is of epoch 1
+    EpochSeen(2, at(19), at(23)),  # another slot is still releasing epoch 1
     EpochSeen(3, at(22), at(60)),
     EpochSeen(4, at(61), at(90)),
 ]
@@ -314,7 +314,7 @@ def test_a_batch_that_comes_again_counts_once() -> None:
     assert summed(folded)["client", "lab"] == (9, 9)
     assert summed(folded)["total", "all"] == (0, 15)
     assert (summed(folded)["total", "first_us"], summed(folded)["total", "last_us"]) == ((0, 5), (0, 90))
-    assert interest.fold(again, first, 2).num_rows == len(summed(folded)) + first.num_rows  # the past is one sum
+    assert interest.fold(again, first, 2).num_rows == len(summed(folded)) + first.num_rows  # earlier batches are merged
 
 
 def test_what_is_not_known_is_null_and_what_was_said_is_used() -> None:
@@ -368,7 +368,7 @@ def test_a_stream_does_not_begin_on_a_finished_table(tmp_path: Path) -> None:
 
 def test_a_finished_table_is_not_written_where_a_stream_keeps_it(tmp_path: Path) -> None:
     tables.checkpoint(tmp_path, KEPT).mkdir(parents=True)
-    frame: Any = None  # it is not computed
+    frame: Any = None  # the frame is never evaluated
     with pytest.raises(SparkError, match="kept: a stream updates this table; choose another folder"):
         tables.write(tables.FinishedTable(KEPT, frame), tmp_path)
     assert tables.checkpoint(tmp_path, KEPT).is_dir()
@@ -378,7 +378,7 @@ def test_a_finished_table_is_not_written_where_a_stream_keeps_it(tmp_path: Path)
 
 
 class Query:
-    """A stream that has ended, well or not."""
+    """A fake streaming query that has terminated, with or without an error."""
 
     isActive = False
     recentProgress = ()
@@ -444,7 +444,7 @@ def test_a_jvm_that_is_gone_is_looked_at_no_more(monkeypatch: pytest.MonkeyPatch
     assert shown == []
 
 
-# -- pieces of pictures
+# -- chart components
 
 
 @pytest.mark.parametrize(
@@ -474,12 +474,12 @@ def test_scales() -> None:
     assert (svg.ramp(0), svg.ramp(1), svg.ramp(2)) == ("#0d0887", "#f0f921", "#f0f921")
 
 
-# -- the report's pictures
+# -- the report's charts
 
 
 @pytest.mark.parametrize("length", [1, 2, 8, 40, 62, 63, 400])
 def test_each_label_of_a_series_is_whole(length: int) -> None:
-    """Also the last date, which lies at the right edge."""
+    """This includes the last date label, at the right edge of the chart."""
     days = [Day(date(2026, 12, 31) - timedelta(back), 40.0, 20.0, 1_400.0) for back in reversed(range(length))]
     drawn = charts.series_plot(msgspec.structs.replace(NOTHING, days={"no2": days}), "no2")
     width = float(re.search(r'viewBox="0 0 (\S+) ', drawn)[1])  # type: ignore[index]
@@ -492,7 +492,7 @@ def test_each_label_of_a_series_is_whole(length: int) -> None:
 
 
 def lab(colour: str, blindness: list[list[float]]) -> list[float]:
-    """A colour as somebody sees it, in CIE Lab."""
+    """Return a colour in CIE Lab as perceived with the given colour vision deficiency."""
     linear = [((int(colour[at : at + 2], 16) / 255 + 0.055) / 1.055) ** 2.4 for at in (1, 3, 5)]
     red, green, blue = (min(1, max(0, sum(a * b for a, b in zip(row, linear, strict=True)))) for row in blindness)
     x = (0.4124 * red + 0.3576 * green + 0.1805 * blue) / 0.9505
@@ -508,7 +508,7 @@ BLINDNESSES = {
     "deuteranopia": [[0.367322, 0.860646, -0.227968], [0.280085, 0.672501, 0.047413], [-0.01182, 0.04294, 0.968881]],
     "tritanopia": [[1.255528, -0.076749, -0.178779], [-0.078411, 0.930809, 0.147602], [0.004733, 0.691367, 0.3039]],
 }
-"""Machado, Oliveira, Fernandes, IEEE TVCG 15(6), 2009, severity 1; of linear RGB."""
+"""Colour blindness matrices for linear RGB, severity 1 (Machado, Oliveira, Fernandes, IEEE TVCG 15(6), 2009)."""
 
 
 @pytest.mark.parametrize("kind", BLINDNESSES)
@@ -516,6 +516,6 @@ def test_the_grades_of_stations_can_be_told_apart(kind: str) -> None:
     style = page.STYLE.read_text(encoding="utf-8")
     seen = []
     for _, name, _ in charts.GRADES:
-        (colour,) = re.findall(rf"--{name}: (#\w+);", style)  # one for light and dark screens
+        (colour,) = re.findall(rf"--{name}: (#\w+);", style)  # the same for light and dark themes
         seen.append(lab(colour, BLINDNESSES[kind]))
     assert min(math.dist(one, other) for one, other in combinations(seen, 2)) > 25

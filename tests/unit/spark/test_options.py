@@ -1,4 +1,4 @@
-"""Options, offsets and the choice of Java: what needs neither Spark nor a JVM."""
+"""Tests of Spark options, offsets and Java selection that need neither Spark nor a JVM."""
 
 from __future__ import annotations
 

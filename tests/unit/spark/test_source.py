@@ -1,4 +1,4 @@
-"""The data source without a JVM: what Spark calls in Python is called here."""
+"""Tests of the Spark data source without a JVM. The tests call its Python methods as Spark would."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ FIRST = datetime(2017, 6, 1, 12, tzinfo=UTC)
 
 @pytest.fixture
 def log(tmp_path: Path) -> Path:
-    """Two slots, two days, four segments, 230 rows."""
+    """Write a log with 230 rows in four segments, covering two slots and two days."""
     append(tmp_path, 0, readings(0, 100))
     append(tmp_path, 0, readings(100, 50, time_us=NOON_US + DAY_US, epoch=2))
     append(tmp_path, 1, readings(150, 30))
@@ -170,7 +170,7 @@ COLUMNS: dict[str, Callable[[random.Random], Any]] = {
 
 
 def random_filter(rng: random.Random) -> tuple[Filter, Callable[[dict[str, Any]], bool | None]]:
-    """Return a filter of Spark, and what it means for a row by SQL: true, false or null."""
+    """Return a random Spark filter and a function that evaluates it on a row as SQL does: true, false or null."""
     column = rng.choice(list(COLUMNS))
     value = COLUMNS[column](rng)
     path = (column,)

@@ -1,4 +1,4 @@
-"""The file with the users: what it says, and every mistake with its line."""
+"""Tests of parsing the users file, including the line number reported for each error."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def test_ten_thousand_users_fit(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_damage_of_any_kind_ends_in_one_error(seed: int) -> None:
-    """Or in a file that is good all the same."""
+    """A randomly corrupted users file either raises a single error or is still valid."""
     rng = random.Random(seed)
     pieces = [
         *(

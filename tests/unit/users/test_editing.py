@@ -1,4 +1,4 @@
-"""The file with the users is changed a line at a time; comments, order and spelling survive."""
+"""Tests that line-by-line edits of the users file preserve its comments, order and formatting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who comes in, and what a refused client learns."""
+"""Tests of login: which clients are admitted, and what a refusal reveals to the client."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NOW = 1_800_000_000_000
 
 
 def cheap_password(password: str) -> str:
-    """Return a password as the file keeps it, with the least cost."""
+    """Hash a password in the users file's format, with the lowest cost parameters."""
     return str(StoredSecret(_hash(password, bytes(8), (1, 1, 1)), bytes(8), (1, 1, 1)))
 
 
@@ -42,7 +42,7 @@ def request(user: str, password: str, client_id: str = "/1", **more: Any) -> Log
 
 
 def wrong(found: object) -> str:
-    """Return the reason for operators of a refusal that tells the client nothing."""
+    """Assert that the client received only the generic login error, and return the reason logged for operators."""
     assert isinstance(found, LoginRefused)
     assert (found.code, found.reason) == ("login", WRONG)
     return found.logged_reason

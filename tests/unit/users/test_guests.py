@@ -1,4 +1,4 @@
-"""Users that do not stand in the file: they come in with a token, or as a directory knows them."""
+"""Tests of guests: users who are not in the users file and log in with a token or through a directory."""
 
 from __future__ import annotations
 

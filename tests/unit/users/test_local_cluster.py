@@ -1,4 +1,4 @@
-"""A whole cluster with users, in one process."""
+"""Tests of authentication and permissions on a complete in-process cluster."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def test_a_user_says_its_name_and_no_password() -> None:
 
 @conversation
 async def test_who_asks_for_the_client_id_of_others_gets_nothing_and_takes_nothing() -> None:
-    """Live or durable, at the same connection point or another one: its owner notices nothing."""
+    """The id's owner is unaffected, whether its session is live or durable, on the same or another connection point."""
     async with LocalCluster(users=USERS, connection_points=2) as cluster:
         live = cluster.connect("o/live", user="o")
         durable = cluster.connect("o/durable", user="o", durable=True)

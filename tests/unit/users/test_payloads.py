@@ -1,4 +1,4 @@
-"""A role binds the payload, the user properties and the retained topic that subscribers get."""
+"""Tests that a publisher's role constrains the payload, user properties and retained topic that subscribers get."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ AIR = {"publish": 'missing kind or kind in ("air", "wind")'}
 
 
 def sent(role, payload, topic="t", properties=()):
-    """Return the attributes and the content that subscribers get of a message of the user `pza`."""
+    """Return the attributes and content that subscribers receive when user `pza` publishes this message."""
     reader = PayloadReader(RULES)
     carried = content_attributes(Content(payload=payload, qos=1, retain=True, user_property=properties), 65_536)
     packed = msgspec.msgpack.encode(carried | reader.attributes(topic, payload, len(carried)))
@@ -153,7 +153,7 @@ async def retain(device, topic, payload):
 
 
 async def retained(local):
-    """Return topic and attribute `value` of all that is valid."""
+    """Return the topic and `value` attribute of every retained publication."""
     async with local.connect("boss/look", user="boss") as boss:
         found, subscription = [], await boss.subscribe("exists topic", initial="valid")
         await boss.publish({"topic": "end"})

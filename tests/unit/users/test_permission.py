@@ -1,4 +1,4 @@
-"""What a permission lets through: the filter language's evaluator is the judge."""
+"""Tests of publish and receive permissions, checked against the reference filter evaluator."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def permission(user: str = "pza", **role: Any) -> Permission:
 
 
 def joined_form(own: Permission, tree: Tree) -> tuple[NormalForm, FilterError | None]:
-    """Return the normal form; with an error, one that never holds."""
+    """Return (normal form, None) for the filter combined with the permission, or ((), error) if it is rejected."""
     try:
         return own.joined(tree, DEFAULT_LIMITS), None
     except FilterError as error:
@@ -38,13 +38,13 @@ def joined_form(own: Permission, tree: Tree) -> tuple[NormalForm, FilterError | 
 
 
 def allowed_filters(seed: int) -> list[Filter]:
-    """Return filters that a role may have."""
+    """Return random filters that are small enough to use in a role."""
     return [each for each in filters(seed, 60, 2) if len(each.normal_form) <= 16][:12]
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_subscription_gets_what_it_asks_for_and_the_permission_allows(seed: int) -> None:
-    """Whatever `not`, `or`, `is not true`, absent and null attributes the subscription uses."""
+    """This holds for subscriptions that use `not`, `or` and `is not true`, and for absent and null attributes."""
     rng = random.Random(seed)
     matched = joined = refused = 0
     for each in allowed_filters(seed):

@@ -1,4 +1,4 @@
-"""What users publish, on the real machines: attributes that the role sets, refusals, connections that end meanwhile."""
+"""Tests of publish permissions on the real state machines: attributes set by roles, refusals and disconnects."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ async def test_who_may_publish_nothing_is_told_so() -> None:
 
 @conversation
 async def test_what_the_role_adds_does_not_count_as_the_client_s() -> None:
-    """The client fills its window in bytes again and again; what others get of it is larger."""
+    """The client repeatedly fills its byte window, while the role's attributes make each publication larger."""
     config = Config(flow=Flow(publish_window_bytes=2000, publish_floor_bytes=1000))
     async with LocalCluster(users=users(), config=config) as local, sensor(local) as client:
         for _ in range(20):
@@ -97,7 +97,7 @@ async def test_what_the_role_adds_does_not_count_as_the_client_s() -> None:
 
 
 class Lost:
-    """Loses messages of one type, that one kind of role sends, from here to `end`."""
+    """Drops messages of one type sent by one kind of slice, until `end` is called."""
 
     def __init__(self, local: LocalCluster, layer: str, kind: type) -> None:
         self.count = 0

@@ -1,4 +1,4 @@
-"""What users receive on the real machines: over live changes, crashes, moves, and while they are away."""
+"""Tests of receive permissions on the real state machines, across live changes, crashes, moves and disconnects."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ QUICK: dict[str, Any] = {"backoff_s": (0.0, 0.01)}
 
 
 def users(receive: str, **maria: Any) -> dict[str, Any]:
-    """Return a file in which maria receives this; she may be missing."""
+    """Return a users document in which maria, if present, has the receive filter `receive`."""
     roles = {"operator": {"publish": "all", "receive": "all"}, "district": {"receive": receive}}
     everybody: dict[str, Any] = {"operator": {"role": "operator"}}
     if "without" not in maria:
@@ -39,7 +39,7 @@ def maria(local: LocalCluster, **options: Any) -> Client:
 
 
 async def publish(client: Client, *numbers: int) -> None:
-    """Publish to district 3 what is odd, to district 4 the rest."""
+    """Publish odd numbers to district 3 and even numbers to district 4."""
     await client.publish_many([{"n": number, "district": 3 if number % 2 else 4} for number in numbers])
 
 

@@ -1,4 +1,4 @@
-"""How secrets are kept."""
+"""Tests of hashing and verifying stored secrets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_chosen_password_is_known_by_its_hash() -> None:
     assert str(kept).startswith("scrypt:15:8:3:AAAAAAAAAAAAAAAAAAAAAA:")
     assert parse_secret(str(kept)) == kept
     assert kept.is_slow
-    assert kept.matches("contrasen\u0303a")  # as some keyboards write it
+    assert kept.matches("contrasen\u0303a")  # decomposed Unicode, as some keyboards produce
     assert not kept.matches("contrasena")
 
 

@@ -1,4 +1,4 @@
-"""Tokens of an existing directory: with keys made here, each thing that may be wrong with one."""
+"""Tests of validating an identity provider's tokens, using generated keys and each kind of invalid token."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CLAIMS = {"iss": ISSUER, "aud": "kittiwake", "sub": "ana", "role": "district", "
 
 @cache
 def key(name: str) -> Any:
-    """Return a private key; those whose names begin alike are of one kind."""
+    """Return a cached private key. The name's prefix selects the type: "RS" is RSA, "Ed" is Ed25519, others are EC."""
     if name.startswith("RS"):
         return rsa.generate_private_key(65537, 2048)
     return ed25519.Ed25519PrivateKey.generate() if name.startswith("Ed") else ec.generate_private_key(ec.SECP256R1())

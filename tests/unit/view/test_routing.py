@@ -1,4 +1,4 @@
-"""Which slices a message visits: the same for everybody who knows the view."""
+"""Tests of routing: every process that has the same view sends a message to the same slices."""
 
 from __future__ import annotations
 

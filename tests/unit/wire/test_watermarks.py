@@ -1,4 +1,4 @@
-"""Watermarks tell which publications have come before."""
+"""Tests of Watermarks, which detect duplicate publications by sequence number."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_gaps_are_allowed_and_what_was_overtaken_may_come_no_more() -> None:
 
 
 def test_runs_of_one_publisher_that_alternate_are_told_apart_from_neighbours() -> None:
-    """Columns name a run by the same object; another object of the same publisher goes on from it."""
+    """Rows of one run share a tuple object. A different tuple for the same publisher continues its sequence."""
     marks = Watermarks(10)
     first, other, second = ("p", 1, 5, 1), ("q", 1, 5, 2), ("p", 1, 6, 3)
     assert marks.take([first, other, second, first], [1, 1, 2, 2]) == {3}
@@ -52,7 +52,7 @@ def test_those_that_were_heard_last_are_remembered() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_any_cut_of_what_comes_says_the_same(seed: int) -> None:
-    """take in columns against a dictionary, one at a time, with resends that begin anywhere."""
+    """Compare the columnar `take` with a one-at-a-time dictionary model, with retransmissions that start anywhere."""
     rng = random.Random(seed)
     model: dict[tuple[str, int], int] = {}
     marks, by_runs = Watermarks(1000), Watermarks(1000)
