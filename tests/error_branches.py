@@ -29,7 +29,7 @@ COMPILED = ("compiled", "njit", "jit", "intrinsic", "overload")
 
 @dataclass(frozen=True)
 class Branch:
-    """One branch. line: executed when it is: the raise, or the first statement of the handler."""
+    """An error branch. `line` is that of the `raise`, or of the first statement of the `except` handler."""
 
     file: str
     line: int
@@ -38,7 +38,7 @@ class Branch:
 
 
 def branches(source: str, file: str) -> Iterator[Branch]:
-    """Return the error branches of a module, in its order. A handler that only raises counts once."""
+    """Yield a module's error branches in source order. A handler that only raises counts once."""
     lines = source.splitlines()
     found: dict[int, Branch] = {}
 
@@ -64,7 +64,7 @@ def _is_compiled(decorator: ast.expr) -> bool:
 
 
 def never_executed(executed: dict[str, set[int]]) -> tuple[list[Branch], int]:
-    """Return the branches that were not, and how many there are in all. executed: lines by file below the root."""
+    """Return the unexecuted branches and the total number of branches, given the executed lines by file."""
     missing: list[Branch] = []
     total = 0
     for path in sorted(PACKAGE.rglob("*.py")):
@@ -93,7 +93,6 @@ def run(paths: list[str]) -> tuple[dict[str, set[int]], bool]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run from the command line."""
     parser = argparse.ArgumentParser(prog="tests.error_branches", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("paths", nargs="*", default=TESTS, help=f"tests to run; default {' '.join(TESTS)}")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout, behind what pytest says")

@@ -1,9 +1,9 @@
-"""Random first frames against a connection point with users: whatever a stranger sends before it has logged in.
+"""Fuzzes the first frame that an unauthenticated client sends to an in-process connection point with users.
 
     python -m tests.first_frames 10000000       takes about ten minutes; the test suite runs a few thousand
 
-Each connection sends one piece of bytes and leaves: noise, other frames, and a Hello of which something was changed,
-cut, or given another type. Nothing may raise, only known reasons may be told, and the memory must not grow.
+Each connection sends random bytes, another frame, or a corrupted or truncated Hello, and then closes. The connection
+point must not raise, send an unknown Bye code, or leak memory.
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ DOCUMENT = UsersDocument(
 CODES = frozenset(
     {"malformed", "version", "client_id", "durable", "too_large", "too_many", "login", "welcome", "judged", "more"}
 )
-"""Codes of Bye, and what else may become of a first frame: it is welcomed, still judged, or not complete."""
+"""Expected outcomes: a Bye code, `welcome`, `judged` (authentication pending) or `more` (incomplete frame)."""
 VALUES: tuple[Any, ...] = (
     *(None, True, 0, -1, 1, 2**63, 2**64 - 1, 1.5, "", "pza", "maria/1", "x" * 300, "\0", "é", b"", b"\xff", [], {}),
     *([[]] * 20, {"a": {}}, msgspec.msgpack.Ext(5, b"x"), msgspec.Raw(b"\xc1"), msgspec.Raw(b"\xa2\xff\xfe")),
 )
 FIELDS = len(frames.Hello.__struct_fields__)
 PORTION = 1000
-"""Connections between two Ticks."""
+"""Number of connections between two Tick events."""
 
 
 def first_bytes(rng: random.Random) -> bytes:
-    """Return what one stranger sends."""
+    """Return the random bytes that one unauthenticated client sends."""
     draw = rng.random()
     if draw < 0.1:
         return rng.randbytes(rng.randrange(64))
@@ -89,7 +89,7 @@ def _framed(fields: list[Any]) -> bytes:
 
 
 class Strangers:
-    """A connection point to which strangers connect, one after the other. outcomes: how often which came."""
+    """Feeds unauthenticated connections to a connection point, one at a time, and counts the outcomes."""
 
     def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)
@@ -103,7 +103,7 @@ class Strangers:
         return self._edge.machine.handle(event)
 
     def come(self, count: int) -> None:
-        """Let so many connect, send something and leave."""
+        """Open `count` connections, each of which sends random bytes and closes."""
         for _ in range(count):
             self._number += 1
             number, data = self._number, first_bytes(self._rng)
@@ -127,7 +127,7 @@ class Strangers:
         return "judged" if connection.is_authenticating else "more"
 
     def check(self) -> None:
-        """Raise if something else than expected came, or something of the strangers is left."""
+        """Assert that every outcome was expected and that no connection or login state has leaked."""
         unknown = self.outcomes.keys() - CODES
         assert not unknown, f"told to strangers: {unknown}"
         machine = self._edge.machine
@@ -137,10 +137,10 @@ class Strangers:
 
 
 def main() -> None:
-    """Run as many as the command says; print what came of them, the time and the memory."""
+    """Run the number of connections given on the command line; print outcomes, time and memory use."""
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 100_000
     strangers = Strangers(seed=1)
-    strangers.come(count // 20)  # whatever is bounded is full by then
+    strangers.come(count // 20)  # warm-up: fills the bounded caches
     before, began = resident_bytes(), time.perf_counter()
     for _ in range(19):
         strangers.come(count // 20)

@@ -1,5 +1,6 @@
-"""What PromQL expressions ask for, checked against the list of metrics. Reads selectors, the functions around them and
-`by (...)`; whether the rest is PromQL at all, promtool and Prometheus themselves say.
+"""Checks the metrics, labels and functions in PromQL expressions against the metric catalogue.
+
+Only selectors, their enclosing functions and `by (...)` are parsed; promtool and Prometheus check the syntax.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ PARTS = ("_bucket", "_sum", "_count")
 
 @dataclass(frozen=True)
 class Selector:
-    """One place where an expression asks for a metric. part: of a histogram. function: that it is given to, or ""."""
+    """A metric selector in a PromQL expression, with its histogram suffix (`part`) and enclosing function, if any."""
 
     name: str
     metric: Metric | None
@@ -36,7 +37,7 @@ class Selector:
 
     @property
     def labels(self) -> set[str]:
-        """Return the labels that its series have."""
+        """The label names of the selected series."""
         if self.metric is None:
             return set()
         return {*self.metric.labels, *FROM_PROMETHEUS, *({"le"} if self.part == "_bucket" else ())}
@@ -48,7 +49,7 @@ def names_in(text: str) -> set[str]:
 
 
 def selectors(expr: str) -> Iterator[Selector]:
-    """Yield what an expression asks for."""
+    """Yield the metric selectors in a PromQL expression."""
     for found in SELECTOR.finditer(expr):
         name, part = found["name"], ""
         metric = BY_NAME.get(name)
@@ -64,7 +65,7 @@ def selectors(expr: str) -> Iterator[Selector]:
 
 
 def inside(expr: str, opening: int) -> tuple[int, int]:
-    """Return where the text in the parentheses that begin here starts and ends."""
+    """Return the start and end index of the text inside the parentheses that open at index `opening`."""
     depth = 0
     for place in range(opening, len(expr)):
         depth += {"(": 1, ")": -1}.get(expr[place], 0)
@@ -74,10 +75,11 @@ def inside(expr: str, opening: int) -> tuple[int, int]:
 
 
 def problems(expr: str, recorded: Set[str] = frozenset(), *, bare_counters: bool = True) -> list[str]:
-    """Return what is wrong with an expression: a name, label, label value or function that does not fit the metric.
+    """Return a message for each name, label, label value or function in `expr` that does not fit its metric.
 
-    recorded:      names that recording rules make; nothing else is known of them.
-    bare_counters: a counter's value itself may be asked for, as in sums that must agree.
+    Args:
+        recorded: Names defined by recording rules; these are not checked.
+        bare_counters: Allow a counter's raw value, without a function such as `rate`.
     """
     found = []
     asked = [one for one in selectors(expr) if one.name not in recorded]

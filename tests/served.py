@@ -1,6 +1,6 @@
-"""A cluster within one process behind a TCP port, for programs and commands as users start them.
+"""Serves an in-process cluster on a TCP port, for tests that run programs and commands as subprocesses.
 
-python -m tests.served       prints its address; SIGUSR1 cuts all connections, the end of stdin ends it
+`python -m tests.served` prints its address, drops all connections on SIGUSR1, and exits when stdin is closed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from cluster.testing import LocalCluster
 
 
 class _Way(asyncio.Protocol):
-    """One direction: what comes here goes to the other one."""
+    """One side of a proxied connection; forwards received bytes to the other side."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None

@@ -1,9 +1,9 @@
-"""Imports point one way, the machines touch neither clock nor socket, and a client machine needs little.
+"""Checks imports: they point one way, state machines do no I/O, and the client has few dependencies.
 
-The folders and files of `cluster/` are rooms on floors (FLOORS), with `autoscaler` and `actors` above them. A room
-imports from lower floors alone. Tests and benchmarks may use everything.
+FLOORS assigns each component ("room") to a layer ("floor"). A component is a top-level package or module of `cluster/`,
+or `autoscaler` or `actors`, and may import only from lower layers. Tests and benchmarks may import anything.
 
-    python -m tests.test_layering        prints which rooms each room imports from, floor by floor
+    python -m tests.test_layering        prints each component's dependencies, layer by layer
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ FLOORS = (
     ("autoscaler",),
     ("actors",),
 )
-"""The rooms from the lowest floor up. `cluster` is the package's own `__init__.py`, which gathers what it offers."""
+"""The components of each layer, lowest layer first. `cluster` stands for `cluster/__init__.py`, the public API."""
 
 PARTS = {"verdict": "admin"}
-"""Files at the top of `cluster/` that belong to a room beside them."""
+"""Top-level modules of `cluster/` that count as part of another component."""
 
 EDGES = ("cluster.client", "cluster.sdk", "cluster.testing", "cluster.readings", "cluster.output", "cluster.spark")
-"""Where cluster/ touches the world: sockets, files, an event loop. Everything else in it decides and does not act."""
+"""The parts of `cluster/` that may use sockets, files or an event loop. The rest is pure logic."""
 
 ACTING = {
     "asyncio",
@@ -90,7 +90,7 @@ ALLOWED = {
 }
 
 LIGHT = {"msgspec", "msgpack"}
-"""What a client machine has besides the standard library (click belongs to the command)."""
+"""The only third-party packages that the client library may import. Only the command line needs click."""
 
 LIGHT_PARTS = (
     "cluster",
@@ -121,15 +121,15 @@ MODULES = modules()
 
 
 def is_part(name: str, of: str) -> bool:
-    """Tell whether a module is `of` or lies below it."""
+    """Return whether module `name` is `of` or one of its submodules."""
     return name == of or name.startswith(of + ".")
 
 
 @cache
 def imports(name: str, *, at_import: bool = False) -> tuple[str, ...]:
-    """Return what a module imports, as full names.
+    """Return the fully qualified names that a module imports.
 
-    at_import: leave out what is imported inside of functions, or for types only.
+    With `at_import`, skip imports inside functions and under TYPE_CHECKING.
     """
     tree = ast.parse(MODULES[name].read_text(encoding="utf-8"))
     skipped: set[ast.AST] = set()
@@ -153,14 +153,14 @@ def imports(name: str, *, at_import: bool = False) -> tuple[str, ...]:
 
 
 def room(name: str) -> str:
-    """Return the room that a module is in."""
+    """Return the component that a module belongs to."""
     parts = name.split(".")
     own = parts[1] if parts[0] == "cluster" and len(parts) > 1 else parts[0]
     return PARTS.get(own, own)
 
 
 def rooms() -> dict[str, set[str]]:
-    """Return which other rooms each room imports from."""
+    """Return the other components that each component imports from."""
     found: dict[str, set[str]] = {room(name): set() for name in MODULES}
     for name in MODULES:
         found[room(name)] |= {room(target) for target in imports(name) if target in MODULES} - {room(name)}
@@ -168,7 +168,7 @@ def rooms() -> dict[str, set[str]]:
 
 
 def drawn() -> str:
-    """Return the map of the rooms, the lowest floor first: each with the rooms that it imports from."""
+    """Return a text table of the components and their dependencies, lowest layer first."""
     found = rooms()
     order = [one for floor in FLOORS for one in floor]
     width = max(map(len, order)) + 2
@@ -231,7 +231,7 @@ def test_exceptions_are_used() -> None:
 
 
 def reach(name: str) -> set[str]:
-    """Return the modules of the product that importing this one loads, and everything else that it imports."""
+    """Return all modules that importing `name` loads, following the product's own imports transitively."""
     todo, seen = [name], set()
     while todo:
         one = todo.pop()
@@ -275,7 +275,7 @@ sys.meta_path.insert(0, Blocker())
 
 
 def run_blocked(program: str) -> str:
-    """Run a program that cannot import what the broker extras bring; return what it prints."""
+    """Run Python source with the broker's optional dependencies blocked, and return its output."""
     done = subprocess.run([sys.executable, "-c", BLOCKER + program], capture_output=True, text=True, cwd=ROOT)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -304,7 +304,7 @@ def test_importing_the_product_starts_nothing() -> None:
 
 
 def test_packages_have_no_cycles() -> None:
-    """A folder's modules may know each other; folders and modules beside them form no circle."""
+    """Packages and top-level modules form no import cycle. Imports within one package are ignored."""
 
     def unit(name: str) -> str:
         parts = name.split(".")
@@ -314,7 +314,7 @@ def test_packages_have_no_cycles() -> None:
     edges: dict[str, set[str]] = {}
     for name in MODULES:
         if name in PACKAGES:
-            continue  # a package's own __init__ gathers what it offers
+            continue  # a top-level __init__ only re-exports
         for target in imports(name, at_import=True):
             if target in MODULES and target not in PACKAGES and unit(target) != unit(name):
                 edges.setdefault(unit(name), set()).add(unit(target))
@@ -364,7 +364,7 @@ def test_the_map_shows_who_imports_from_whom() -> None:
     ],
 )
 def test_a_process_loads_what_its_role_needs(module: str, absent: set[str]) -> None:
-    """Each takes a tenth of a second and more, or tens of MB, in every process that is started in a takeover."""
+    """Each unneeded import adds at least 0.1 s or tens of MB to every process started during a failover."""
     program = f"import sys, {module}\nprint(sorted({absent!r} & sys.modules.keys()))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, check=True)
     assert done.stdout.strip() == "[]"

@@ -1,4 +1,4 @@
-"""Matched output that no exit point writes."""
+"""Writes matched-output test data directly, without an exit point."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from cluster.output.slot_log import SlotLog
 
 
 def write_rows(disk: Disk, slot: int, rows: Iterable[Row]) -> list[Segment]:
-    """Commit rows to a slot's log, offsets following what is there; one segment a day of time_accepted.
+    """Append rows to a slot's log and commit them, in one segment per day of `time_accepted`.
 
-    The rows' own offsets are not looked at.
+    The rows get new offsets that continue the log.
     """
     log = SlotLog(disk, slot, Claim("", 0))
     columns = RowColumns(slot)

@@ -1,1 +1,1 @@
-"""The simulator: the real machines in one thread, over a seeded network and clock, judged by the filter language."""
+"""Deterministic simulator: runs the real state machines in one thread, with a seeded network and clock."""

@@ -1,15 +1,15 @@
-"""The judge: what each session had to get, could get, and must not get.
+"""Checks each session's notifications: which were required, which allowed and which forbidden.
 
-The oracle is the filter language's evaluator. A publication meets a subscription at some moment between its first
-transmission and its acknowledgement; in that stretch the subscription was in one or more states (not opened, a filter,
-another filter, closed; a state is possible from the moment its request was sent until the next request's Done).
+The oracle is the filter language's evaluator. A publication is matched at some point between its first transmission and
+its acknowledgement. In that interval a subscription may pass through several states (not yet opened, a filter, another
+filter, closed). Each state is possible from the sending of its request until the next request's Done.
 
-    required    every possible state's filter matches, and the subscription was not closed before the end
-    allowed     some possible state's filter matches
-    forbidden   none does
+    required    the filter of every possible state matches, and the subscription was not closed before the end
+    allowed     the filter of some possible state matches
+    forbidden   no possible state matches
 
-Where publication and subscription went over one connection and by one access point, and the publication was sent
-only once, their order is fixed, and so is the state.
+Only one state is possible if the publication was sent once, over the same connection and access point as the
+subscription, because their order is then fixed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.sim.client import LOSSY, NEVER, Client, Publication, Received, Sessio
 from tests.sim.registers import Write, may_be_replaced
 
 CLOCK_MS = 100
-"""What a connection point's clock may be behind; two ticks."""
+"""Maximum lag of a connection point's clock: two ticks."""
 
 
 @lru_cache(maxsize=1024)
@@ -32,7 +32,7 @@ def _filter(text: str) -> Filter:
 
 
 def is_true(text: str, publication: Publication) -> bool:
-    """Tell whether a filter, or `all`, holds for the publication."""
+    """Return whether the filter `text` matches the publication. `all` matches every well-formed publication."""
     if publication.attributes is None:
         return False
     known = publication.truth.get(text)
@@ -47,7 +47,7 @@ def _holds(state: State, publication: Publication) -> bool:
 
 
 def _permits(session: Session, begin: int, end: int) -> list[State]:
-    """Return what the client may have been allowed to receive at some moment of this stretch."""
+    """Return the client's receive permissions that may have applied between the stamps `begin` and `end`."""
     permits = session.client.permits
     return [
         permit
@@ -57,16 +57,16 @@ def _permits(session: Session, begin: int, end: int) -> list[State]:
 
 
 def may_see(session: Session, publication: Publication, begin: int, end: int) -> bool:
-    """Tell whether the client was allowed to receive the publication at some moment of this stretch.
+    """Return whether the client was permitted to receive the publication at some point from `begin` to `end`.
 
-    While its user is disabled, a durable session waits, with the permission that it had.
+    A durable session keeps its previous permission while its user is disabled.
     """
     permits = _permits(session, begin, end)
     return not permits or any(permit.filter is None or _holds(permit, publication) for permit in permits)
 
 
 def always_may_see(session: Session, publication: Publication, begin: int, end: int) -> bool:
-    """Tell whether the client was allowed to receive the publication throughout this stretch."""
+    """Return whether the client was permitted to receive the publication the whole time from `begin` to `end`."""
     return all(_holds(permit, publication) for permit in _permits(session, begin, end))
 
 
@@ -85,7 +85,7 @@ def possible_states(session: Session, number: int, publication: Publication, now
 
 
 def allowed(session: Session, number: int, publication: Publication, now: int) -> bool:
-    """Tell whether a notification of the subscription is right."""
+    """Return whether subscription `number` may legally be notified of the publication."""
     end = publication.acknowledged if publication.acknowledged != NEVER else now
     return may_see(session, publication, publication.sent, end) and any(
         _holds(state, publication) for state in possible_states(session, number, publication, now)
@@ -93,13 +93,13 @@ def allowed(session: Session, number: int, publication: Publication, now: int) -
 
 
 def required(session: Session, number: int, publication: Publication, now: int) -> bool:
-    """Tell whether the subscription was certain to match, if nothing closed it later."""
+    """Return whether subscription `number` must be notified of the publication, unless it was closed later."""
     if publication.acknowledged == NEVER:
         return False
     states = possible_states(session, number, publication, now)
     if not all(_holds(state, publication) for state in states):
         return False
-    # What has waited in a queue while it was forbidden is not sent.
+    # A queued notification is discarded if the client loses permission to receive it.
     return always_may_see(session, publication, publication.sent, now)
 
 
@@ -117,7 +117,7 @@ def required_numbers(session: Session, publication: Publication, now: int) -> li
 
 
 def check_allowed(session: Session, now: int) -> None:
-    """Check that what a session got was right, whatever it did not get."""
+    """Check that every notification a session received was allowed. Missing notifications are not checked."""
     for received in session.received.values():
         for number in received.numbers:
             require(
@@ -129,10 +129,11 @@ def check_allowed(session: Session, now: int) -> None:
 def check_served(
     session: Session, publications: list[Publication], *, dated: bool, found: dict[str, list[Write]]
 ) -> None:
-    """Check which valid publications new subscriptions were given. Raises Violation.
+    """Check the still-valid publications that each new subscription received initially. Raises Violation.
 
-    dated: no publication was handed over between connection points, so that each is over when its time is.
-    found: what was done under replacing keys.
+    Args:
+        dated: Also check expiry times, which are exact unless publications moved between connection points.
+        found: The writes under each replacing key.
     """
     for number, served in session.served.items():
         name = f"{session.name()}: subscription {number}"
@@ -172,9 +173,9 @@ def check_served(
 
 
 def check_no_gap(session: Session, publications: list[Publication]) -> None:
-    """Check that a subscription, once it has got a publication, gets all later ones of that publisher that match.
+    """Check that after its first notification from a publisher, a subscription misses none of its later matches.
 
-    For runs without view changes and recoveries; of subscriptions that have one filter and lose nothing.
+    Applies to runs without view changes or recoveries, and to subscriptions without filter updates or drops.
     """
     begun: set[tuple[int, Client]] = set()
     for publication in publications:
@@ -198,7 +199,7 @@ def _given(session: Session, number: int, publication: Publication) -> bool:
 
 
 def check_session(session: Session, publications: list[Publication], now: int) -> None:
-    """Check everything that one session got and did not get. Raises Violation."""
+    """Check a session for forbidden notifications, missing notifications and wrong drop counts. Raises Violation."""
     name = session.name()
     last: dict[Client, tuple[int, int]] = {}  # publisher -> sequence and stamp of the last notification
     for received in session.received.values():
@@ -224,7 +225,7 @@ def check_session(session: Session, publications: list[Publication], now: int) -
             continue
         if publication.sent == NEVER:
             continue
-        # In an ended session only what came before a later one of the same publisher was certain to arrive.
+        # In a closed session, a publication is required only if a later one from the same publisher arrived.
         horizon = now
         if session.ended != NEVER:
             later, horizon = last.get(publication.publisher, (0, 0))
@@ -260,14 +261,14 @@ def check_session(session: Session, publications: list[Publication], now: int) -
 
 
 def check_latest(session: Session, lost: list[tuple[int, Publication]]) -> None:
-    """Check that what a subscription with latest_per_key has lost was replaced by something newer of the same key.
+    """Check that each notification dropped by `latest_per_key` was superseded by a newer one with the same key.
 
-    lost: (number, publication) of what was certain to match and never came. What replaced it reached the client after
-    the lost one was sent; if it is of the same publisher, it has a higher sequence. It may have come in an earlier
-    session. Subscriptions that lost something to a full queue are passed over.
+    `lost` holds (subscription number, publication) for each required notification that never arrived. The newer one
+    must arrive after the lost one was sent, with a higher sequence number if the publisher is the same; it may be a
+    duplicate from an earlier session. Subscriptions whose queue overflowed are skipped.
     """
     if len(session.client.permits) > 1:
-        return  # what replaced it may have been forbidden since
+        return  # a permission change may have blocked the newer notification
     by_value: dict[tuple[int, Any], list[Received]] = {}
     for received in (*session.received.values(), *session.again):
         for number in received.numbers:
@@ -303,9 +304,9 @@ def _value(publication: Publication, attribute: str) -> Any:
 
 
 def check_acknowledged(publication: Publication, sessions: list[Session], handed: set[tuple[int, int, int]]) -> None:
-    """Check, at the moment of an acknowledgement, that whoever had to get the publication was handed it.
+    """Check that a newly acknowledged publication has reached the connection point of every required subscriber.
 
-    handed: (connection point, session, publication) of every Deliver that a connection point has taken.
+    `handed` holds (connection point, session, publication) for every Deliver message received so far.
     """
     for session in sessions:
         if session.ended == NEVER and required_numbers(session, publication, publication.acknowledged):

@@ -1,7 +1,7 @@
-"""A client for the simulator: frames in, frames out, by the client's half of `cluster/wire/frames.py` and nothing else.
+"""A minimal simulated client that speaks the wire protocol of `cluster/wire/frames.py` directly.
 
-It is not the SDK, on purpose: it is smaller, does at once whatever the plan says, and writes down what it saw and when.
-Facts go into `Publication`, `Session` and `State`; `checker.py` reads them.
+It is deliberately independent of the SDK. It records its history in `Publication`, `Session` and `State` for
+`checker.py`. Times are stamps (trace line numbers), or NEVER for an event that has not happened.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.sim.plan import BROKEN_POLICIES
 
 NEVER = -1
 HARMLESS = frames.RECONNECT_CODES | {"taken_over"}
-"""What a client that keeps to the protocol may be told at the end."""
+"""The Bye codes that a well-behaved client may receive."""
 
 
 LOSES_BY = {
@@ -28,29 +28,29 @@ LOSES_BY = {
     "drop_oldest": ("latest_per_key", "drop_oldest"),
     "drop_newest": ("latest_per_key", "drop_oldest", "drop_newest"),
 }
-"""The policies that may lose a notification by each reason; the weaker ones where a stricter one matches as well."""
+"""For each drop reason, the overflow policies of the subscriptions that may lose a notification for that reason."""
 LOSSY = LOSES_BY["drop_newest"]
 
 
 class Violation(AssertionError):
-    """The cluster broke a promise."""
+    """The cluster violated one of its guarantees."""
 
 
 def require(holds: bool, what: str) -> None:
-    """Raise Violation with the text unless the promise holds."""
+    """Raise Violation with the message `what` unless `holds` is true."""
     if not holds:
         raise Violation(what)
 
 
 @dataclass(eq=False)
 class Publication:
-    """What one publisher sent under one number, and what became of it. Stamps, or NEVER.
+    """The history of one publication. Times are trace stamps or NEVER; fields ending in `_ms` use the simulated clock.
 
-    attributes: None for a malformed one. session: of its only transmission; None once it was sent again.
-    valid_for_ms, sent_ms, acknowledged_ms: how long it is valid, first transmission and acknowledgement on the clock.
-    withdrawal, withdrawn: when it was unpublished, and when that was done.
-    truth: the oracle's word, by filter.
-    stored: each transmission asked for the acknowledgement `stored`. key: the replacing key, "" for none.
+    attributes: None if the publication is malformed.
+    session: The session that sent it; None after a retransmission.
+    withdrawal, withdrawn: When Unpublish was sent, and when it was confirmed.
+    truth: Cached match results, by filter.
+    stored: Whether every transmission requested the acknowledgement level `stored`.
     """
 
     number: int
@@ -75,7 +75,7 @@ class Publication:
 
 @dataclass
 class State:
-    """What a subscription is from one request on. filter: None for closed. done: when its Done came."""
+    """A subscription's filter (None if closed), with the stamps of the request that set it and of its Done reply."""
 
     filter: str | None
     sent: int
@@ -84,9 +84,9 @@ class State:
 
 @dataclass
 class Served:
-    """The valid publications that a new subscription got. Stamps, or NEVER; got: by publication number.
+    """The still-valid publications that a new subscription received initially, in `got` by publication number.
 
-    opened: its first state. over: all has come. sent_ms, over_ms: on the clock.
+    `opened` is the subscription's first state. `over` is the stamp at which the last frame arrived, or NEVER.
     """
 
     opened: State
@@ -99,7 +99,7 @@ class Served:
 
 @dataclass
 class Received:
-    """A notification as it came."""
+    """A received notification, with its arrival stamp and the numbers of the matching subscriptions."""
 
     stamp: int
     publication: Publication
@@ -108,14 +108,14 @@ class Received:
 
 @dataclass(eq=False)
 class Session:
-    """A login, from Welcome to the end of its connection as the client sees it.
+    """The client's record of one session, from Welcome until the connection closes.
 
-    histories: by subscription number, its states in the order of the requests, the first one "not yet opened".
-    rebound:   its traffic has changed its access point, so that the order of its requests is not fixed throughout.
-    served:    by subscription number, of those that asked for what is valid.
-    policies:  by subscription number. dropped_for: notifications told as dropped, by reason; drops: by subscription
-               and reason.
-    again:     what came again after an earlier session had it; the SDK would leave it out.
+    histories: Each subscription's states in request order, starting with "not yet opened".
+    rebound: Whether the session changed access point, so that its requests may have been reordered.
+    served: The initial deliveries of the subscriptions that requested valid publications.
+    dropped_for: Reported drop counts, by reason.
+    drops: Reported drop counts, by subscription number and reason.
+    again: Duplicates of notifications from an earlier session, which the SDK would discard.
     """
 
     client: Client
@@ -133,16 +133,16 @@ class Session:
 
     @property
     def dropped(self) -> int:
-        """Notifications told as dropped."""
+        """The number of notifications reported as dropped."""
         return sum(self.dropped_for.values())
 
     def name(self) -> str:
-        """How traces and failures call it."""
+        """Return the session's name for traces and failure messages."""
         return f"{self.client.name}@{self.connection_point}/{self.number & 0xFFF}"
 
 
 class Client:
-    """One client over its connections. `write` puts bytes on the present wire, `stamp` notes a line and numbers it."""
+    """A simulated client that reconnects after a disconnect and records everything it sends and receives."""
 
     def __init__(
         self,
@@ -165,7 +165,7 @@ class Client:
         self.state = "off"  # off, greeting, open, leaving, ended
         self.eager = True
         self.asked_to_move = False
-        self.permits: list[State] = []  # what its user may receive, by and by; empty without users
+        self.permits: list[State] = []  # history of receive permissions; empty without users
         self.connection_point = 0
         self.session: Session | None = None
         self.sessions: list[Session] = []
@@ -176,24 +176,24 @@ class Client:
             self._levels = (*self._levels, frames.ACKNOWLEDGE_STORED)
         self.acknowledged = 0
         self.desired: dict[int, tuple[str, str]] = {}  # number -> filter, policy
-        self.wants_valid: set[int] = set()  # numbers
+        self.wants_valid: set[int] = set()  # subscription numbers
         self._withdrawals: dict[int, list[Publication]] = {}  # by request
         self.withdrawn_keys: list[tuple[str, int, int]] = []  # key, stamps of request and answer
         self._keys_withdrawn: dict[int, int] = {}  # request -> place in withdrawn_keys
         self._next_number = 0
         self._next_request = 0
         self._requests: dict[int, tuple[str, int, State | None]] = {}  # request -> expected answer, number, state
-        self._sent_upto = 0  # sequences written on this connection
+        self._sent_upto = 0  # highest sequence number sent on this connection
         self._in_flight: deque[Publication] = deque()
         self._window = 0
         self._window_bytes = 0
         self._arrived = 0
         self._consumed = 0
         self._reader = FrameReader(1 << 26)
-        self.seen: set[int] = set()  # ids of all sessions
-        self.doubles = 0  # notifications that came again after a death, and were left out
-        self._upto: dict[Client, int] = {}  # publisher -> last sequence, of all sessions
-        self._last: dict[Client, int] = {}  # publisher -> last sequence, of this session
+        self.seen: set[int] = set()  # publication numbers received in any session
+        self.doubles = 0  # duplicates discarded after a crash
+        self._upto: dict[Client, int] = {}  # publisher -> last sequence number in any session
+        self._last: dict[Client, int] = {}  # publisher -> last sequence number in this session
 
     # Connections -------------------------------------------------------------------------------------------------
 
@@ -208,7 +208,7 @@ class Client:
         write(encode_frame(frames.Hello(frames.VERSION, self.client_id, self.instance, self.receive_window)))
 
     def lost(self) -> None:
-        """Note that the connection is gone, whoever cut it."""
+        """Handle the loss of the connection, whichever side closed it."""
         if self.session is not None:
             self.session.ended = self._note(f"{self.session.name()} ends")
             self.session = None
@@ -221,7 +221,7 @@ class Client:
 
     @property
     def idle(self) -> bool:
-        """Nothing is owed to the cluster or by it."""
+        """Whether the client is connected and has no pending publications, requests or notifications."""
         return (
             self.state == "open"
             and self.acknowledged == len(self.publications)
@@ -237,22 +237,22 @@ class Client:
 
     @property
     def unacknowledged(self) -> int:
-        """Publications that were written somewhere and are not acknowledged."""
+        """The number of publications sent but not yet acknowledged."""
         return sum(one.sent != NEVER for one in self.publications[self.acknowledged :])
 
     def _send(self, frame: frames.Frame) -> None:
         assert self.write is not None, "no wire"
         self.write(encode_frame(frame))
 
-    # What the plan asks for --------------------------------------------------------------------------------------
+    # Actions
 
     def publish(self, publications: list[Publication]) -> None:
-        """Take new publications; they are sent as credit allows."""
+        """Queue publications and send as many as the publish window allows."""
         self.publications += publications
         self.pump()
 
     def pump(self) -> None:
-        """Write what the credit allows, in frames of random sizes."""
+        """Send queued publications in frames of random size until the publish window is full."""
         while self.state == "open" and self._sent_upto < len(self.publications):
             room = self._window - (self._sent_upto - self.acknowledged)
             used = sum(len(one.packed) for one in self._in_flight)
@@ -287,7 +287,7 @@ class Client:
             self._send(frames.Publish(chosen[0].sequence, level, lengths, payload, chosen[0].valid_for_ms, 0, keys))
 
     def unpublish(self, instance: int | None, sequence: int, publications: list[Publication]) -> None:
-        """Unpublish what was published under this number; publications: those that this ends."""
+        """Send Unpublish for a sequence number. `publications` lists the publications that it withdraws."""
         request = self._next_request
         self._next_request += 1
         stamp = self._note(f"{self.name} unpublishes {sequence} = {[f'#{one.number}' for one in publications]}")
@@ -298,7 +298,7 @@ class Client:
         self._send(frames.Unpublish(request, instance, sequence))
 
     def unpublish_key(self, key: str) -> None:
-        """Withdraw what is valid under a key."""
+        """Withdraw the valid publication under a replacing key."""
         request = self._next_request
         self._next_request += 1
         stamp = self._note(f"{self.name} unpublishes the key {key!r}")
@@ -308,7 +308,7 @@ class Client:
         self._send(frames.Unpublish(request, None, 0, key))
 
     def subscribe(self, text: str, policy: str, *, broken: bool, valid: bool = False) -> None:
-        """Open a subscription under a number never used before. valid: with what is valid."""
+        """Open a subscription under a new number. With `valid`, also request the still-valid publications."""
         number = self._next_number
         self._next_number += 1
         if valid and not broken:
@@ -316,7 +316,7 @@ class Client:
         self._subscribe(number, text, policy, broken=broken, new=True)
 
     def update(self, number: int, text: str, *, broken: bool) -> None:
-        """Replace the filter of an open one; its policy stays."""
+        """Replace the filter of an open subscription, keeping its policy."""
         self._subscribe(number, text, self.desired[number][1], broken=broken)
 
     def _subscribe(self, number: int, text: str, policy: str, *, broken: bool, new: bool = False) -> None:
@@ -355,28 +355,28 @@ class Client:
         self._send(frames.Unsubscribe(request, number))
 
     def say_moved(self) -> None:
-        """Say that everything is held at another connection point too, and wait to be let go."""
+        """Send Moved, which reports that another connection point now holds the client's subscriptions."""
         self._note(f"{self.name} says that it has moved")
         self._send(frames.Moved())
         self.asked_to_move = False
 
     def leave(self) -> None:
-        """Say Goodbye; the connection point closes."""
+        """Send Goodbye; the connection point then closes the connection."""
         self._note(f"{self.name} says goodbye")
         self._send(frames.Goodbye())
         self.state = "leaving"
 
     def consume(self, count: int | None = None) -> None:
-        """Report notifications as consumed, all that came if no count is given."""
+        """Report `count` more notifications as consumed, or by default all that have arrived."""
         upto = self._arrived if count is None else min(self._arrived, self._consumed + count)
         if self.state == "open" and upto > self._consumed:
             self._consumed = upto
             self._send(frames.Consumed(upto))
 
-    # What the cluster says ---------------------------------------------------------------------------------------
+    # Incoming frames
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the connection."""
+        """Decode and handle bytes received on the connection."""
         for body in self._reader.feed(data):
             if self.state in ("off", "ended"):
                 return
@@ -387,7 +387,7 @@ class Client:
             case frames.Bye(code, reason):
                 self._note(f"{self.name} is told Bye {code}: {reason}")
                 self.byes.append(code)
-                kept_out = code == "login" and len(self.permits) > 0  # its user is disabled for a while
+                kept_out = code == "login" and len(self.permits) > 0  # its user is temporarily disabled
                 require(code in HARMLESS or kept_out, f"{self.name}: Bye {code}: {reason}")
                 if reason.startswith("policy disconnect"):
                     policies = self.session.policies if self.session is not None else {}
@@ -429,7 +429,7 @@ class Client:
         self.pump()
 
     def _acknowledge(self, frame: frames.Acknowledged) -> None:
-        upto = frame.upto or self.acknowledged  # 0 tells of new credit alone
+        upto = frame.upto or self.acknowledged  # 0 means a window update only
         require(
             self.acknowledged <= upto <= self._sent_upto,
             f"{self.name}: {upto} acknowledged after {self.acknowledged}, sent were {self._sent_upto}",
@@ -455,18 +455,18 @@ class Client:
         self.pump()
 
     def clock(self) -> int:
-        """Replaced by the world: milliseconds."""
+        """Return the simulated time in milliseconds. `World` overrides this hook."""
         return 0
 
     def acknowledged_hook(self, publication: Publication) -> None:
-        """Replaced by the world: what must hold at this moment."""
+        """Check invariants when a publication is acknowledged. `World` overrides this hook."""
 
     def doubles_may_come(self) -> bool:
-        """Replaced by the world: whether something has died."""
+        """Return whether a crash has made duplicates legal. `World` overrides this hook."""
         return False
 
     def resolve(self, publisher: str, packed: bytes) -> Publication:
-        """Replaced by the world: the publication with these bytes."""
+        """Return the publication with these bytes. `World` overrides this hook."""
         raise NotImplementedError
 
     def _answered(self, request: int, code: str) -> None:
@@ -478,7 +478,7 @@ class Client:
             if place is not None:
                 self.withdrawn_keys[place] = (*self.withdrawn_keys[place][:2], stamp)
             for one in withdrawn:
-                # What is not acknowledged may be taken in after it, if every instance of the publisher was meant.
+                # An Unpublish for all instances of a publisher may overtake an unacknowledged publication.
                 if one.withdrawn == NEVER and NEVER < one.acknowledged < one.withdrawal:
                     one.withdrawn = stamp
             return
@@ -533,7 +533,7 @@ class Client:
             require(last < sequence, f"{self.name}: {publication.publisher.name}'s {sequence} came after {last}")
             self._last[publication.publisher] = sequence
             if sequence <= self._upto.get(publication.publisher, 0) and self.doubles_may_come():
-                self.doubles += 1  # as the SDK does
+                self.doubles += 1  # discard the duplicate, as the SDK does
                 session.again.append(Received(stamp, publication, own))
                 continue
             self._upto[publication.publisher] = sequence

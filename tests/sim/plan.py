@@ -1,4 +1,4 @@
-"""What a seed stands for: the cluster's size and limits, the publications, the filters, what is done how often."""
+"""Derives a run's parameters from its seed: cluster size, limits, publications, filters and fault rates."""
 
 from __future__ import annotations
 
@@ -37,22 +37,22 @@ BROKEN_FILTERS = ("a >", "a > 3 and", "b between 5 and 2", "(a == 1", "{", "no s
 
 @dataclass(frozen=True)
 class Plan:
-    """The numbers of one run; actions: how many things clients and the network do before everything is healed.
+    """The parameters of one run. Rates are relative weights, and 0 disables the event.
 
-    trouble: how often something breaks. scaling: how often other sizes are asked for, 0 for never.
-    scaled: the layers whose size changes. crashes: how often the coordinator dies, where there is trouble.
-    deaths: how often a role's process dies, where there is trouble. midst: only during view changes.
-    output: exit points write an output, and die in the middle of what they do; output_all: of all publications.
-    immortal: a layer of which none dies. validity: how often publications are valid for a while, and wanted so.
-    listeners: how many clients have subscriptions with rules (`listeners.py`); durable_listeners: of them.
-    homes_die: their connection points are killed, or their disks stopped, soon after rules have taken something.
-    programs: how many clients are the SDK's, which move when they are asked to, half of them with durable sessions.
-    walking: these programs have filters with `$names`, and change their context (`walkers.py`).
-    conditions: conditions are defined, and somebody watches their results (`conditions.py`).
-    keys: how often valid publications have a replacing key.
-    users: how often what a client may receive changes; 0 for no users.
-    copies: the matchers have up to three copies, whose number changes with that of the matchers.
-    victims: the layer whose processes die most often.
+    actions: Number of client actions and faults before healing starts.
+    trouble: Overall fault rate, which multiplies `crashes` (of the coordinator) and `deaths` (of other roles).
+    scaling: Rate of scaling requests, for the layers in `scaled`.
+    midst: Crash roles only during view changes.
+    victims, immortal: The layer that crashes most often, and a layer that never crashes.
+    output: Exit points write matched output and may crash midway; `output_all` includes unmatched publications.
+    validity, keys: Rate of publications with a validity period, and the share of those with a replacing key.
+    listeners: Number of clients that subscribe to rules (`listeners.py`), of which `durable_listeners` are durable.
+    homes_die: Crash the listeners' connection points, or pause their disks, soon after a rule consumes input.
+    programs: Number of SDK clients, which move on request; half of them have durable sessions.
+    walking: The SDK clients use filters with `$names` and change their context (`walkers.py`).
+    conditions: Define conditions and subscribe to their results (`conditions.py`).
+    users: Rate of changes to receive permissions; 0 runs without users.
+    copies: Run up to three copies of the matchers, and scale their number too.
     """
 
     config: Config
@@ -83,7 +83,7 @@ class Plan:
 
 
 def draw_plan(rng: random.Random) -> Plan:
-    """Return a plan. Limits are small, so that a short run meets them."""
+    """Return a random plan, with limits small enough for a short run to reach them."""
     few = rng.random() < 0.7
     window_bytes = rng.choice((400, 2_000, 1 << 20))
     config = Config(
@@ -132,7 +132,7 @@ def draw_plan(rng: random.Random) -> Plan:
 
 
 MOVES = {"programs": 4, "scaling": 1.0, "actions": 200, "act_weight": 0.3, "clients": 2}
-"""Long enough for programs that come again, and for connection points that leave one after the other."""
+"""Settings for runs long enough that SDK clients restart and several connection points are removed in turn."""
 
 WALKS = {"programs": 2, "walking": True, "actions": 150, "act_weight": 0.1, "clients": 2, "validity": 1.0}
 
@@ -219,7 +219,7 @@ SCENARIOS |= {f"{name}+copies": one | {"copies": True} for name, one in SCENARIO
 
 
 def draw_attributes(rng: random.Random, number: int) -> dict[str, Any]:
-    """Return a well-formed publication; `id` names it in the whole run."""
+    """Return the attributes of a random well-formed publication. `id` is unique within the run."""
     attributes: dict[str, Any] = {"id": number, "a": rng.randint(0, 8)}
     if rng.random() < 0.8:
         attributes["b"] = rng.choice((rng.randint(0, 9), rng.random() * 9))

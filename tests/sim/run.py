@@ -1,4 +1,4 @@
-"""Playing seeds, and what they have in common: the hash of the trace, and the story of a failure."""
+"""Runs one seed and summarises the result."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.sim.world import World
 
 @dataclass(frozen=True)
 class Outcome:
-    """What a seed came to. failure: None if it passed. story: the end of its trace."""
+    """The result of one run. If it failed, `failure` is the error message and `story` the end of the trace."""
 
     seed: int
     digest: str
@@ -24,12 +24,12 @@ class Outcome:
 
 
 def world_of(seed: int, scenario: str, without: frozenset[int] = frozenset()) -> World:
-    """Return the world of a seed; the arguments are those of `World`."""
+    """Create the `World`, or the subclass that the scenario needs."""
     return (ConditionWorld if SCENARIOS[scenario].get("conditions") else World)(seed, scenario, without)
 
 
 def play(seed: int, scenario: str = "mixed") -> Outcome:
-    """Run one seed; whatever is raised on the way is its failure."""
+    """Run one seed, and report any exception as its failure."""
     world = world_of(seed, scenario)
     failure = None
     story = ""
@@ -41,7 +41,7 @@ def play(seed: int, scenario: str = "mixed") -> Outcome:
         story = world.trace.tail(f"{words[0]} " if words else "")
     notifications = sum(len(session.received) for client in world.clients for session in client.sessions)
     view_changes = sum(len(operation.steps) for operation in world.assembly.coordinator._operations.history)
-    # A world is a knot of references; each matcher's index reserves a good deal of address space until it is freed.
+    # A world has reference cycles. Free the matchers now, because each index reserves a lot of address space.
     world.assembly.roles.clear()
     return Outcome(
         seed,

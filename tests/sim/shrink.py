@@ -1,8 +1,7 @@
-"""Making a failing run shorter: the same seed with fewer things that happen, as long as it still fails.
+"""Shrinks a failing run by skipping actions for as long as it still fails.
 
-A run follows from its seed, its scenario, and which of its actions are left out: these do nothing, and everything else
-is drawn as before as far as possible. Blocks of actions are left out, large
-ones first, then single ones (delta debugging, A. Zeller and R. Hildebrandt, IEEE TSE 28(2), 2002).
+A run is determined by its seed, its scenario and the skipped actions. Large blocks of actions are skipped first, then
+smaller ones (delta debugging, A. Zeller and R. Hildebrandt, IEEE TSE 28(2), 2002).
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ ATTEMPTS = 200
 
 
 def fails(seed: int, scenario: str, without: frozenset[int]) -> bool:
-    """Tell whether the run fails with these actions left out."""
+    """Return whether the run fails when the actions in `without` are skipped."""
     world = world_of(seed, scenario, without)
     try:
         world.run()
@@ -27,7 +26,7 @@ def fails(seed: int, scenario: str, without: frozenset[int]) -> bool:
 
 
 def shrink(seed: int, scenario: str, *, attempts: int = ATTEMPTS) -> frozenset[int]:
-    """Return which actions of a failing run can be left out; no more than `attempts` runs are made."""
+    """Return the actions that can be skipped with the run still failing, trying at most `attempts` runs."""
     world = world_of(seed, scenario)
     actions = world.plan.actions
     world.assembly.roles.clear()
@@ -35,7 +34,7 @@ def shrink(seed: int, scenario: str, *, attempts: int = ATTEMPTS) -> frozenset[i
 
 
 def smallest(actions: int, still_fails: Callable[[frozenset[int]], bool], attempts: int) -> frozenset[int]:
-    """Return a set of actions without which it still fails, by leaving out blocks of halving size."""
+    """Return a set of skipped actions for which `still_fails` is true, halving the block size in each pass."""
     without: frozenset[int] = frozenset()
     size = max(actions // 2, 1)
     while True:

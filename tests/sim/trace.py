@@ -1,4 +1,4 @@
-"""What a run did, line by line: the same seed gives the same lines, and so the same hash, on any machine."""
+"""The event log of a run. A seed produces the same lines, and so the same hash, on any computer."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ TAIL_LINES = 120
 
 
 class Trace:
-    """The lines of one run. `stamp` numbers them; facts that the checker compares carry these numbers."""
+    """The event log of one run. Its line numbers, called stamps, are the checker's logical clock."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -16,7 +16,7 @@ class Trace:
 
     @property
     def stamp(self) -> int:
-        """The number of the line written last; later facts have larger ones."""
+        """The number of the most recent line."""
         return len(self.lines)
 
     def note(self, now_ms: int, text: str) -> int:
@@ -32,7 +32,7 @@ class Trace:
         return self._hash.hexdigest()
 
     def tail(self, mentions: str = "") -> str:
-        """Return the last lines for people, those before them only where they mention the text."""
+        """Return the last TAIL_LINES lines, preceded by any earlier lines that contain `mentions`."""
         cut = max(0, len(self.lines) - TAIL_LINES)
         early = [line for line in self.lines[:cut] if mentions and mentions in line]
         return "\n".join([*early, *self.lines[cut:]])

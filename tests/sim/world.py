@@ -1,14 +1,13 @@
-"""One run: the cluster's machines, the network between them, the clients, and who moves next.
+"""One simulation run: the cluster's state machines, the network, the clients and a seeded scheduler.
 
-A scheduler without real time: at each step one of the things that could happen does, drawn by weight from a seeded
-generator. A message is delivered (lanes are first in, first out, each at its own speed; some are stopped and later
-released), bytes of a client's socket arrive (cut anywhere), a machine is told Drained, a client or the network does
-something from the plan. The clock moves a little at each step; every 50 ms of it all machines get a Tick.
+Each step picks one possible event at random, by weight: deliver a message, deliver some bytes on a client socket, send
+Drained to a state machine, or perform a client action or fault. Messages travel on lanes (FIFO links), each with its
+own speed; lanes may be paused. Each step advances the clock slightly, and all state machines get a Tick every 50 ms.
 
-After the plan's actions everything is healed: lanes released, clients connected and eager. Then the cluster must come
-to rest with nothing owed, and after the clients have left with nothing kept.
+After the last action, all faults are healed: lanes resume, and clients reconnect and consume. The cluster must then
+deliver everything and become idle, and must hold no client state once the clients have left.
 
-Every message goes through its encoding, so nothing passes between machines that could not pass between processes.
+Every message is encoded and decoded, as it would be between processes.
 """
 
 from __future__ import annotations
@@ -76,11 +75,12 @@ from tests.sim.trace import Trace
 TICK_MS = 50
 VALID_FOR_MS = (100, 1_000, 30_000, UNTIL_UNPUBLISHED)
 HEALING_STEPS = 60_000
-"""Far above what a healthy seed needs (some thousands, more where silence alone tells of deaths); more means that
-something never ends."""
+"""Step limit for detecting livelock. A healthy run needs a few thousand steps, more if crashes are detected only by
+timeout.
+"""
 
 WINDOW = 3
-"""So that a move of the few subscriptions of a run takes several steps."""
+"""Transfer window in entries, small enough that moving a run's few subscriptions takes several steps."""
 
 Lane = tuple[Peer, Peer]
 Move = Callable[[], None]
@@ -88,9 +88,9 @@ Move = Callable[[], None]
 
 @dataclass(eq=False)
 class Wire:
-    """A client's socket: bytes on their way up to the connection point and down to the client.
+    """A simulated client socket, with the bytes in flight to the connection point (`up`) and to the client (`down`).
 
-    hung_up: the client has cut it; after `up` the connection point is told. shut: the connection point has.
+    `hung_up` means that the client has closed it, and `shut` that the connection point has.
     """
 
     number: int
@@ -105,9 +105,9 @@ class Wire:
 
 
 class World:
-    """Everything of one seed. `run` returns when the seed has passed and raises what was found otherwise.
+    """The simulated cluster, network and clients for one seed.
 
-    without: the numbers of actions that are left out, to find a shorter run that fails in the same way.
+    `without` holds the numbers of the actions to skip when shrinking a failing run.
     """
 
     def __init__(self, seed: int, scenario: str = "mixed", without: frozenset[int] = frozenset()) -> None:
@@ -115,11 +115,11 @@ class World:
         self._without = without
         self.rng = random.Random(seed)
         self._keys = random.Random(f"keys of {seed}")
-        self._policies = random.Random(f"policies of {seed}")  # apart: the rest of a seed is as it was without them
+        self._policies = random.Random(f"policies of {seed}")  # separate, so that other draws are unaffected
         self.plan = dataclasses.replace(draw_plan(self.rng), **SCENARIOS[scenario])
         if self.plan.copies:
             layers = msgspec.structs.replace(self.plan.config.layers, matcher_copies=self.rng.choice((1, 2, 2, 3)))
-            # One thing happens at a time, so with three times the matchers each phase takes longer.
+            # Events run one at a time, so each phase takes longer with up to three times as many matchers.
             former = self.plan.config.transitions
             slower = {name: 5 * getattr(former, name) for name in ("slow_switch_ms", "prepare_timeout_ms")}
             transitions = msgspec.structs.replace(former, wave_bytes=self.rng.choice((200, 1 << 20)), **slower)
@@ -130,7 +130,7 @@ class World:
                 self.plan.config, output=OutputSettings(path="output", all=self.plan.output_all)
             )
             self.plan = dataclasses.replace(self.plan, config=config)
-        if self.plan.programs or self.plan.listeners:  # as a rule they have the time to move
+        if self.plan.programs or self.plan.listeners:  # usually allow enough time for clients to move
             moving_ms = random.Random(f"moves of {seed}").choice((300, 30_000, 30_000, 30_000))
             transitions = msgspec.structs.replace(self.plan.config.transitions, move_clients_ms=moving_ms)
             config = msgspec.structs.replace(self.plan.config, transitions=transitions)
@@ -145,14 +145,14 @@ class World:
         self.publications: list[Publication] = []
         self._by_bytes: dict[bytes, Publication] = {}
         self.handed: set[tuple[int, int, int]] = set()
-        self.longest_ending = 0  # steps that healing or leaving took
+        self.longest_ending = 0  # most steps that any `settle` call took
         self._stopped: set[Lane] = set()
         self._speeds: dict[Lane, float] = {}
         self.healing = False
         self._afterwards: list[Move] = []
-        self._recovered = False  # something has died, or was held for dead, and a recovery has begun
+        self._recovered = False  # a recovery has started, after a real or suspected crash
         if self.plan.listeners:
-            grace_ms = random.Random(f"grace of {seed}").choice((100, 100, 1000, 2000))  # 100: due amid the faults
+            grace_ms = random.Random(f"grace of {seed}").choice((100, 100, 1000, 2000))  # 100 expires during faults
             config = msgspec.structs.replace(self.plan.config, folding=FoldingSettings(grace_ms=grace_ms))
             self.plan = dataclasses.replace(self.plan, config=config)
         self.assembly = Assembly(self.plan.config, self._client_output, lambda: 1000 * self.now_ms)
@@ -172,15 +172,15 @@ class World:
         self.listeners = Listeners(self)
 
     def note(self, text: str) -> int:
-        """Write a line of the trace; return its stamp."""
+        """Append a line to the trace and return its stamp."""
         return self.trace.note(self.now_ms - self._start_ms, text)
 
     # The run -----------------------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Play the seed to its end. Raises Violation, or whatever a machine raised."""
+        """Run the simulation to the end. Raises Violation, or any exception from a state machine."""
         sweep = Matcher._sweep
-        # Some runs have so much to sweep, for their few subscriptions, that the next view changes come meanwhile.
+        # In some runs, slow down the matchers' sweep so that it overlaps with the next view change.
         own = random.Random(f"sweeps of {self.seed}")
         often = own.choice((1.0, 0.05, 0.01))
 
@@ -199,9 +199,9 @@ class World:
             patch.multiple(matcher, SWEEP_ENTRIES=1, TICK_ENTRIES=1),
             patch.object(Matcher, "_sweep", seldom),
             self.listeners.logs.noted(),
-            # Few enough that answers come in several pieces, and pieces in several turns.
+            # Small limits split each reply into several chunks, and each chunk across several turns.
             patch.multiple(validity, PIECE=3, PIECE_LOOKS=10, LOOKS=4),
-            # So that a change of the users takes several steps, and guards end while something still comes.
+            # Make a permission change take several steps, and let guards expire with notifications in flight.
             patch.multiple(receive_permissions, RENEWED_AT_ONCE=1, RENEWALS_IN_FLIGHT=2, CLOCKS_US=2000 * TICK_MS),
         ):
             self._run()
@@ -216,7 +216,7 @@ class World:
                     waited += 1
                     if waited > HEALING_STEPS:
                         raise Violation(f"for {HEALING_STEPS} steps nobody serves clients")
-                    self._stopped.clear()  # else it may never be
+                    self._stopped.clear()  # paused lanes could block recovery forever
                     self._step()
                     continue
                 waited = 0
@@ -231,7 +231,7 @@ class World:
                 client.leave()
         self.programs.leave()
         self.listeners.leave()
-        # What a client that was cut off had unpublished is asked again in a while, if the question was lost in a crash.
+        # A disconnected client's Unpublish is retried after a delay if a crash lost the request.
         self.settle(
             "the clients have left", lambda: not self.wires and not self._gauge("connection_point", "valid_questions")
         )
@@ -251,10 +251,10 @@ class World:
         self.settle("all is delivered", self._content)
 
     def _content(self) -> bool:
-        """Connect every client and let it report what it has consumed; tell whether all are idle."""
+        """Reconnect every client and consume its notifications; return whether all clients are idle."""
         content = self.programs.settle() and self.scaling.at_rest and (self.permits is None or self.permits.at_rest)
         content = self.listeners.settle() and content
-        # A change of context asks for valid publications, and asks again a second later if a recovery lost the request.
+        # A context change requests valid publications, and retries after a second if a recovery lost the request.
         content = content and not (self.plan.walking and self._gauge("connection_point", "valid_questions"))
         for client in self.clients:
             if client.state == "ended":
@@ -268,7 +268,7 @@ class World:
         return content
 
     def settle(self, what: str, reached: Callable[[], bool]) -> None:
-        """Go on until `reached` holds and nothing more happens. Raises Violation, with `what`, if that never comes."""
+        """Step until `reached()` is true and the cluster is idle. Raises Violation after HEALING_STEPS steps."""
         rests = 0
         for step in range(HEALING_STEPS):
             done = reached()
@@ -279,11 +279,11 @@ class World:
                 self.longest_ending = max(self.longest_ending, step)
                 return
             if rests:
-                self._tick()  # time alone must bring nothing new
+                self._tick()  # a Tick alone must cause no new work
         raise Violation(f"after {HEALING_STEPS} steps this has not come: {what}")
 
     def _step(self, *, quiet: bool = False) -> bool:
-        """Let one thing happen; return False if nothing could. quiet: the clock stands still."""
+        """Run one random event; return False if none is possible. With `quiet`, the clock does not advance."""
         if not quiet:
             self.now_ms += self.rng.choice((0, 0, 1, 1, 2, 4))
             if self.now_ms >= self._next_tick_ms:
@@ -301,7 +301,7 @@ class World:
             moves.append(lambda place=place: self.scaling.told(place))  # type: ignore[misc]
             weights.append(0.1)
         for peer in self.assembly.unsynced():
-            disk = peer, peer  # fast or slow, and stopped for a while, as a lane is
+            disk = peer, peer  # a disk is modelled as a lane: it has a speed and can be paused
             if disk not in self._stopped:
                 moves.append(lambda peer=peer: self._sync(peer))  # type: ignore[misc]
                 weights.append(self._speed(disk))
@@ -324,7 +324,7 @@ class World:
         return True
 
     def after_this(self, move: Move) -> None:
-        """Run this when the present step is over."""
+        """Schedule `move` to run after the current step."""
         self._afterwards.append(move)
 
     def _speed(self, lane: Lane) -> float:
@@ -356,7 +356,7 @@ class World:
         self.assembly.see_flushed(sender)
 
     def _commit(self, peer: Peer, event: Received) -> None:
-        """Let a connection point serve the next view; note which sessions' access points it changes."""
+        """Deliver a Commit to a connection point, and mark the sessions whose access point changes."""
         machine = self.connection_point(peer.slot)
         before = {number: session.access_point for number, session in machine.parts.table.sessions.items()}
         self.assembly.feed(peer, event)
@@ -369,14 +369,14 @@ class World:
                 session.rebound = True
 
     def _rebind(self, peer: Peer) -> None:
-        """Note that a connection point sends again what its clients have underway, changes first."""
+        """Mark a connection point's sessions as reordered: recovery resends subscription changes first."""
         for client in self.clients:
             session = client.session
             if session is not None and session.connection_point == peer.slot and peer.layer == CONNECTION_POINT:
                 session.rebound = True
 
     def role_stopped(self, peer: Peer) -> None:
-        """Remove a role that has ended, with its ends of lanes and wires."""
+        """Clean up the paused lanes and client sockets of a role that has stopped."""
         if peer.layer == CONNECTION_POINT:
             self.listeners.logs.died_us[peer.slot] = 1000 * self.now_ms
         self._stopped = {lane for lane in self._stopped if peer not in lane}
@@ -461,12 +461,12 @@ class World:
         return wire
 
     def write(self, wire: Wire, data: bytes) -> None:
-        """Put bytes on a client's wire."""
+        """Send bytes from the client, unless the connection point has closed the socket."""
         if not wire.shut:
             wire.up += data
 
     def hang_up(self, wire: Wire) -> None:
-        """Cut the client's end of the wire; some of what it wrote may still arrive."""
+        """Close the client's end of the socket. A random prefix of the bytes in flight still arrives."""
         assert wire.client is not None, "hung up already"
         kept = self.rng.randint(0, len(wire.up))
         self.note(f"{wire.client.name} is cut off, {len(wire.up) - kept} bytes are lost")
@@ -477,7 +477,7 @@ class World:
         client.lost()
 
     def wire_of(self, client: Client | Line) -> Wire | None:
-        """Return the client's wire, if it has one."""
+        """Return the client's socket, or None if it is disconnected."""
         return next((wire for wire in self.wires.values() if wire.client is client), None)
 
     def _carry_up(self, wire: Wire) -> None:
@@ -510,7 +510,7 @@ class World:
             self._parted(client)
 
     def _parted(self, client: Client) -> None:
-        """Note that the connection point has closed the wire; a client that was taken over does not come back."""
+        """Handle a close by the connection point. A client whose session was taken over does not reconnect."""
         taken = client.byes[-1:] == ["taken_over"]
         client.byes.clear()
         rivals = [other for other in self.clients if other is not client and other.client_id == client.client_id]
@@ -537,11 +537,11 @@ class World:
         return client
 
     def permits_of(self, client_id: str) -> list[State]:
-        """Return what the client may receive, by and by; nothing without users."""
+        """Return the history of the client's receive permissions, which is empty in a run without users."""
         return [] if self.permits is None else self.permits.add(client_id)
 
     def resolve(self, publisher: str, packed: bytes) -> Publication:
-        """Return the publication with these bytes."""
+        """Return the delivered publication with these bytes, checking that it is well-formed and from `publisher`."""
         publication = self.published(packed)
         require(publication.attributes is not None, f"#{publication.number} is malformed and was delivered")
         require(publication.publisher.client_id == publisher, f"#{publication.number} came as {publisher}'s")
@@ -555,7 +555,7 @@ class World:
         return publication
 
     def acknowledged(self, publication: Publication) -> None:
-        """Check what must hold at the moment of an acknowledgement."""
+        """Check the invariants that must hold when a publication is acknowledged."""
         if self.plan.output:
             check_stored(self.assembly.matched_disk, publication)
         present = self._present_sessions()
@@ -568,7 +568,7 @@ class World:
                 )
 
     def _beyond_the_queue(self, session: Session) -> set[tuple[int, int]]:
-        """Return instance and sequence of what waits at the connection point for a place within its limits."""
+        """Return (instance, sequence number) of each notification that is waiting for space in the session's queue."""
         outbox = self.connection_point(session.connection_point).parts.table.sessions[session.number].outbox
         return {
             (entry.chunk.runs[run][1], sequence)
@@ -580,7 +580,7 @@ class World:
         }
 
     def _present_sessions(self) -> list[Session]:
-        """Return the sessions that both ends hold for open."""
+        """Return the sessions that both the client and its connection point consider open."""
         present = []
         for client in self.clients:
             session = client.session
@@ -591,7 +591,7 @@ class World:
         return present
 
     def connection_point(self, slot: int) -> ConnectionPoint:
-        """Return the machine of a connection point."""
+        """Return the state machine of the connection point in `slot`."""
         machine = self.assembly.roles[Peer(CONNECTION_POINT, slot)].machine
         assert isinstance(machine, ConnectionPoint), "not a connection point"
         return machine
@@ -646,7 +646,7 @@ class World:
         rng.choices([action for _, action in actions], [weight for weight, _ in actions])[0](client)
 
     def _reshape(self) -> None:
-        """Ask for a change of the cluster, abort one, or let a process die that has to do with it."""
+        """Request or abort scaling, or crash the coordinator or a newly started process."""
         trouble = self.plan.trouble
         actions = [
             (4, self.scaling.scale),
@@ -676,7 +676,7 @@ class World:
         client.publish(made)
 
     def enter(self, publication: Publication) -> None:
-        """Enter a new publication, so that it is also found by its bytes."""
+        """Register a new publication and index it by its bytes."""
         self.publications.append(publication)
         packed = publication.packed if self.permits is None else self.permits.publish(publication)
         self._by_bytes.setdefault(packed, publication)
@@ -720,7 +720,7 @@ class World:
         if client.desired and self.rng.random() < 0.9:
             client.unsubscribe(self.rng.choice(sorted(client.desired)))
         else:
-            client.unsubscribe(1 << 19)  # never opened: Done all the same
+            client.unsubscribe(1 << 19)  # an unknown subscription must also get Done
 
     def _consume(self, client: Client) -> None:
         client.consume(self.rng.choice((1, 3, None)))
@@ -738,32 +738,32 @@ class World:
             self.hang_up(wire)
 
     def _usurp(self, client: Client) -> None:
-        """Let another client connect under the same name; if the old one is not connected, it ends."""
+        """Connect a new client with the same client id, to take over the session."""
         if sum(one.state != "ended" for one in self.clients) > 10:
             return
         self._connect(self._add_client(client.client_id))
 
     def _swizzle(self, client: Client) -> None:
-        """Stop some lanes, or release some in any order."""
+        """Pause a random lane, or resume a paused one."""
         if self._stopped and self.rng.random() < 0.6:
             self.release(*self.rng.choice(sorted(self._stopped)))
         elif self._speeds:
             self.stop(*self.rng.choice(sorted(self._speeds)))
 
     def stop(self, sender: Peer, receiver: Peer) -> None:
-        """Let nothing through on a lane for a while."""
+        """Pause delivery on a lane until `release` is called."""
         self._stopped.add((sender, receiver))
         self.note(f"stopped {sender} -> {receiver}")
 
     def release(self, sender: Peer, receiver: Peer) -> None:
-        """Let a lane go on."""
+        """Resume delivery on a paused lane."""
         self._stopped.discard((sender, receiver))
         self.note(f"released {sender} -> {receiver}")
 
-    # What must hold ----------------------------------------------------------------------------------------------
+    # Invariants
 
     def _check_bounds(self) -> None:
-        """Check that each subscriber's queue is within its limit, aside from what publishers still wait for."""
+        """Check queue and window limits. A queue may exceed its limit by the unacknowledged publications."""
         self.scaling.check_bounds()
         flow = self.plan.config.flow
         unacknowledged = sum(client.unacknowledged for client in self.clients) + self.programs.unacknowledged
@@ -771,7 +771,7 @@ class World:
             for session in self.connection_point(peer.slot).parts.table.sessions.values():
                 outbox = session.outbox
                 if session.folds:
-                    continue  # what is due at once comes at once
+                    continue  # rules may emit any number of results at once
                 require(
                     outbox.queued <= flow.queue_messages + unacknowledged,
                     f"{session.client_id} at {peer}: {outbox.queued} queued, {unacknowledged} unacknowledged",
@@ -785,9 +785,9 @@ class World:
                 )
 
     def _check_rest(self) -> None:
-        """Check, when everything is delivered, what each client got, and that all counters add up."""
+        """Once everything is delivered, check each client's notifications and that the counters are consistent."""
         if self.plan.keys:
-            # What a client that was cut off had published is claimed all the same, in a while if a question was lost.
+            # A disconnected client's key claims still complete, after a retry if a request was lost.
             self.settle("all claims are complete", lambda: not self._gauge("connection_point", "valid_questions"))
         now = self.note("everything is at rest")
         written = registers.writes(self.publications, self.clients)
@@ -836,13 +836,13 @@ class World:
         gauge = self._gauge
         accepted = gauge("connection_point", "accepted")
         routed = gauge("access_point", "publications")
-        undisturbed = not self._recovered  # else publications were sent again
+        undisturbed = not self._recovered  # a recovery retransmits publications
         released, doubles = gauge("exit_point", "released"), gauge("exit_point", "duplicates")
         parts = [gauge("exit_point", name) for name in ("matched", "unmatched", "rejected")]
         require(sum(parts) == released, f"{released} released, but matched, unmatched, rejected: {parts}")
         outcomes = [gauge("connection_point", f"outcome_{name}") for name in ("matched", "unmatched", "rejected")]
         repeated, abandoned = gauge("connection_point", "outcome_repeated"), gauge("connection_point", "abandoned")
-        # A connection point that has left was not waited for by publishers that had.
+        # A connection point may stop with publications in flight if their publishers have disconnected.
         unknown = self.scaling.stopped.get(("connection_point", "in_flight"), 0)
         entered = sum(outcomes) + repeated + abandoned + unknown
         require(entered == accepted, f"{accepted} accepted, of {entered} it is known at rest what became of them")
@@ -880,11 +880,11 @@ class World:
         require(by_reason == dropped, f"{by_reason} dropped by all reasons, {dropped} dropped")
         if (
             not self.programs.present and not self.listeners.present
-        ):  # durable sessions are given some again, and what is valid
+        ):  # redeliveries and valid publications would add to the count
             require(written + dropped <= handed, f"{written} written and {dropped} dropped of {handed}")
 
     def _check_empty(self) -> None:
-        """Check, when all clients have left, that nothing of them is kept."""
+        """Check that no client state remains after all clients have left."""
         self.note("the clients have left")
         for layer, names in (
             ("connection_point", ("sessions", "connections", "queued", "unacknowledged_bytes", "held_runs")),

@@ -1,1 +1,1 @@
-"""Whole conversations as text: what is said to a cluster, and everything that its machines then say."""
+"""Golden-file tests: each transcript lists commands to a cluster and all the messages that they cause."""

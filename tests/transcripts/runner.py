@@ -1,25 +1,24 @@
-"""Plays a transcript: commands to a cluster, and behind each the conversation that follows, line by line.
+"""Replays a transcript: runs its commands against an in-process cluster and records the resulting messages.
 
-A transcript is a text file of blocks, an empty line between them. A block is comment lines (#), one command, and the
-lines that it leads to: messages between machines as they are handed over (one at a time, the oldest lane first, until
-nothing moves), and frames that clients read (`name <-`).
+A transcript is a text file of blocks separated by blank lines. A block has comments (#), one command, and its output:
+the frames that clients receive (`name <-`) and the messages between state machines. Messages are delivered one at a
+time, oldest lane first, until the cluster is idle.
 
-    cluster KEY=VALUE ...                     the first command: layers (2cp 1ap 3m 1ep), and flow settings
-    connect NAME [ID] [at SLOT] [window=N]    a client called NAME here logs in under the client id ID (or NAME)
-    publish NAME FIRST ATTRIBUTES ...         one Publish frame; ATTRIBUTES as JSON without spaces
+    cluster KEY=VALUE ...                     the first command: layers (2cp 1ap 3m 1ep) and flow settings
+    connect NAME [ID] [at SLOT] [window=N]    log client NAME in with the client id ID (default: NAME)
+    publish NAME FIRST ATTRIBUTES ...         send one Publish frame; ATTRIBUTES is JSON without spaces
     subscribe NAME NUMBER POLICY FILTER
     unsubscribe NAME NUMBER
     consume NAME COUNT
-    aside NAME NUMBER ... [kept POSITION ...] nobody reads these subscriptions of a durable session
-    judge NAME NUMBER                         can the subscription match what flows?
+    aside NAME NUMBER ... [kept POSITION ...] mark these subscriptions of a durable session as having no reader
+    judge NAME NUMBER                         ask whether the subscription can match recent publications
     goodbye NAME | cut NAME
-    pass MS                                   time passes, with a Tick to every machine
-    scale WHAT=COUNT ... | abort              an operator's request, like matchers=2 strategy=all_at_once | gives it up
-    crash ROLE                                the process of a role (m0) dies, and the coordinator is told
-    hold FROM TO | release FROM TO            what is on the lane between two machines (ap1 m0) waits | goes on
+    pass MS                                   advance the clock and send Tick to every state machine
+    scale WHAT=COUNT ... | abort              request scaling (matchers=2 strategy=all_at_once) | abort it
+    crash ROLE                                kill a role's process (m0) and notify the coordinator
+    hold FROM TO | release FROM TO            pause | resume the lane between two roles (ap1 m0)
 
-`python -m tests.transcripts.runner --rewrite` writes the files anew with what happens now; look at the diff and
-understand it before you commit.
+`python -m tests.transcripts.runner --rewrite` regenerates the files. Review the diff before you commit.
 """
 
 from __future__ import annotations
@@ -132,12 +131,12 @@ START_MS = 1_000_000
 
 
 def unpack(kind: str, data: bytes) -> list[int]:
-    """Return a column's numbers."""
+    """Decode a packed little-endian column; `kind` is the struct format, "I" or "Q"."""
     return list(struct.unpack(f"<{len(data) // (8 if kind == 'Q' else 4)}{kind}", data))
 
 
 def cut(payload: bytes, lengths: bytes) -> list[str]:
-    """Return the publications, as JSON without spaces."""
+    """Split a payload into publications and format each as compact JSON, or as hex if it is malformed."""
     out, at = [], 0
     for length in unpack("I", lengths):
         piece = payload[at : at + length]
@@ -151,7 +150,7 @@ def cut(payload: bytes, lengths: bytes) -> list[str]:
 
 @dataclass
 class Client:
-    """A client's end."""
+    """The client side of one connection."""
 
     peer: Peer
     connection: int
@@ -160,7 +159,7 @@ class Client:
 
 
 class Player:
-    """A cluster and its clients; `play` takes one command and returns the lines that it leads to."""
+    """Runs transcript commands against an in-process cluster and its clients."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -171,7 +170,7 @@ class Player:
         self._held: set[tuple[str, str]] = set()
 
     def play(self, command: str) -> list[str]:
-        """Do what the command says; return everything that was said then."""
+        """Run one command and return the transcript lines that it produces."""
         self.lines = []
         word, *words = command.split()
         getattr(self, f"_do_{word}")(words, command)
@@ -306,7 +305,7 @@ class Player:
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
             self.assembly.feed(peer, Tick(self.now_ms))
 
-    # What happens ------------------------------------------------------------------------------------------------
+    # Message delivery and formatting
 
     def _settle(self) -> None:
         assembly = self.assembly
@@ -487,7 +486,7 @@ class Player:
 
 
 def show_frame(frame: frames.ServerFrame) -> str:
-    """Return a frame to a client in one line."""
+    """Format a server frame as one line."""
     match frame:
         case frames.Welcome():
             held = f", resumed with {unpack('I', frame.held)}" if frame.resumed else ""
@@ -527,7 +526,7 @@ def show_frame(frame: frames.ServerFrame) -> str:
 
 
 def show_write(write: Write) -> str:
-    """Return what is to be on disk in a few words."""
+    """Format a session-store write as one line."""
     name = type(write).__name__
     match write:
         case DeadLetter():
@@ -548,17 +547,17 @@ def show_write(write: Write) -> str:
 
 
 def short_number(number: int) -> int:
-    """Return the number of a change or a token without the incarnation that stands above it."""
+    """Strip the incarnation from the high bits of a change number or token."""
     return number & (1 << NUMBER_BITS) - 1
 
 
 def short(peer: Peer) -> str:
-    """Return a machine's short name."""
+    """Return a peer's short name, such as `m0`."""
     return SHORT[peer.layer] + ("" if peer == COORDINATOR_PEER else str(peer.slot))
 
 
 def replay(text: str) -> str:
-    """Return the transcript with what happens now in place of what stands there."""
+    """Run a transcript's commands and return the transcript with the actual output."""
     player = Player()
     blocks = []
     for block in text.strip().split("\n\n"):

@@ -1,4 +1,4 @@
-"""Every transcript comes out as it is written down."""
+"""Replays every transcript and compares the result with the recorded file."""
 
 from __future__ import annotations
 
