@@ -73,7 +73,7 @@ class Exchanges:
         self._unstored: dict[int, SentMessage | None] = {}
         """Changes to the packet identifiers' state that have not yet been sent to the connection point for storage."""
         self._blocked: dict[int, list[bytes]] = {}
-        """Packets that wait for a disk write, by the number of the write request. Key 0: the write is not requested yet."""
+        """Packets that wait for a disk write, by write request number. Key 0: the write is not requested yet."""
         self._consumed = self._last_id = 0
 
     def resume(self, sent: Mapping[int, SentMessage], gone: list[int]) -> None:
