@@ -1,4 +1,4 @@
-"""Ways to lose, repeat or misdirect the results of defined conditions; see `mutants.py`."""
+"""Mutants that lose, duplicate or misroute the results of defined conditions; see `mutants.py`."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A world with defined conditions and a shared rule, and what must hold of their results.
+"""Simulates defined conditions and a shared rule, and checks their results.
 
-`sums` reports the count and the sum of the ids that it has taken, so two results in a row name one publication. That
-shows from outside that each was taken once, in its publisher's order, and that none is missing. `chain` does the same
-with the results of `sums`, and `high` has a valid result for each station. `passing` is defined, replaced and removed
-all the time. The ordinary clients' filters match many results, and their checker accepts none.
+`sums` reports the count and sum of the ids it has consumed, so the difference between two results identifies one
+publication. This shows that each was consumed exactly once and in publisher order. `chain` does the same with the
+results of `sums`, `high` keeps a valid result per station, and `passing` is repeatedly defined, replaced and removed.
+Ordinary clients must never receive a result, although their filters match many.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ DEFINED = (
 )
 PASSING = (Define(0, "replace", "passing", HIGH), Define(0, "replace", "passing", SUMS), Define(0, "remove", "passing"))
 QUIET_MS = 1500
-"""Longer than anything waits before it is tried again."""
+"""Longer than any retry delay."""
 
 
 class Watcher(Listener):
-    """A durable subscriber to all results. results: by condition. defined: when the definition of each was answered."""
+    """A durable subscriber that records the results of every condition and when each definition was confirmed."""
 
     def __init__(self, listeners):
         super().__init__(listeners, "watcher", durable=True)
@@ -54,7 +54,7 @@ class Watcher(Listener):
             self.asking -= 1
             self.defined[outcome.define.name] = self._listeners.world.note(f"answered: {outcome.define}")
             if outcome.define.name == "passing":
-                return  # a request from a connection that was cut may overtake it, and then it is refused
+                return  # may be refused if a request from a closed connection overtakes it
         super()._perform(line, outcome)
 
     def _note(self, number, one):
@@ -71,7 +71,7 @@ class Watcher(Listener):
 
 
 class ConditionWorld(World):
-    """The world of the scenarios `conditions...`."""
+    """The `World` for the `conditions*` scenarios."""
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -84,7 +84,7 @@ class ConditionWorld(World):
         self._until(self._is_watching)
         for frame in DEFINED:
             self.watcher.ask(frame)
-        if self.rng.random() < 0.7:  # else they are defined amid the faults
+        if self.rng.random() < 0.7:  # otherwise they are defined during the faults
             self._until(self._is_watching)
         super()._run()
 
@@ -112,7 +112,7 @@ class ConditionWorld(World):
             super()._hand(slot, session, packed)
 
     def _check_books(self):
-        """The books of the ordinary clients do not have the results."""
+        """Skip the counter check, because the ordinary clients' records do not include condition results."""
 
     def _parts(self):
         return [self.connection_point(peer.slot).parts for peer in self.assembly.connection_points()]
@@ -151,7 +151,7 @@ class ConditionWorld(World):
         super()._check_rest()
 
     def _steps(self, name):
-        """Return by how much each result of a condition has raised its sum."""
+        """Return the differences between the sums in a condition's consecutive results."""
         sums = [0, *(one.attributes["sum"] for one in self.watcher.results[name])]
         return [round(after - before) for before, after in pairwise(sums)]
 

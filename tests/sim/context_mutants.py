@@ -1,4 +1,4 @@
-"""Ways to judge a publication by a mixture of contexts, or by a wrong one; see `mutants.py`."""
+"""Mutants that match a publication against the wrong context, or a mixture of two; see `mutants.py`."""
 
 from __future__ import annotations
 

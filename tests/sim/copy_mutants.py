@@ -1,4 +1,4 @@
-"""Ways to break the copies of the matchers and their failover; see `mutants.py`."""
+"""Mutants that break matcher replication and failover; see `mutants.py`."""
 
 from __future__ import annotations
 

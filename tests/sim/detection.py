@@ -1,4 +1,4 @@
-"""How often each mutant is caught: the share of seeds that fail, and the first one that does."""
+"""Measures how many seeds catch each mutant, and which seed catches it first."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ ENTERED = (
     *(fold_mutants, output_mutants, program_mutants, recovery_mutants, replacing_mutants, users_mutants),
     *(valid_mutants, view_mutants, context_mutants, condition_mutants, copy_mutants),
 )
-"""Modules whose mutants are entered on import."""
+"""Modules that register their mutants on import."""
 
 BUGS = ("TypeError", "AttributeError", "NameError", "UnboundLocalError", "ImportError")
-"""Errors of a mutant that no longer fits the machines it changes: they prove nothing about the checker."""
+"""Exceptions which mean that a mutant is out of date with the code it patches. They do not count as catches."""
 
 
 @dataclass(frozen=True)
 class Detection:
-    """Of `seeds` runs with a mutant `caught` failed; first: the first of them; how: what its failure said."""
+    """A mutant's result: `caught` of `seeds` runs failed; `first` is the first failing seed and `how` its error."""
 
     name: str
     seeds: int
@@ -42,14 +42,14 @@ class Detection:
 
 
 def is_catch(failure: str | None) -> bool:
-    """Tell whether a failure is the checker's doing, or an invariant's within a machine."""
+    """Return whether a run's failure counts as catching the mutant. Raises AssertionError for an outdated mutant."""
     if failure is not None and failure.startswith(BUGS):
         raise AssertionError(f"the mutant does not fit: {failure}")
     return failure is not None
 
 
 def detect(name: str, seeds: int) -> Detection:
-    """Run a mutant with the seeds from 0 on."""
+    """Run a mutant with each seed in `range(seeds)` and count the failures."""
     caught = 0
     first = None
     how = ""
@@ -64,6 +64,6 @@ def detect(name: str, seeds: int) -> Detection:
 
 
 def first_catch(name: str, seeds: int) -> int | None:
-    """Return the first of so many seeds that catches the mutant."""
+    """Return the first seed in `range(seeds)` that catches the mutant, or None."""
     with applied(name):
         return next((seed for seed in range(seeds) if is_catch(play(seed, MUTANTS[name].scenario).failure)), None)

@@ -1,44 +1,40 @@
-"""Every schedule of a small cluster: `uv run python -m tests.sim.exhaustive [--scope NAME] [--limit N] [--json]`.
+"""Model checker for small view changes: `uv run python -m tests.sim.exhaustive [--scope NAME] [--limit N] [--json]`.
 
-The cluster has two access points, two or three matchers, one or two exit points and one connection point. While it
-changes to another size, clients send up to three messages, each at every possible moment, and one process crashes, at
-every possible step. The machines are the real ones.
+The cluster runs the real state machines: two access points, two or three matchers, one or two exit points and one
+connection point. While it scales, clients send up to three messages and one process crashes, at every possible step.
 
-The search goes depth first over a graph. A state of the whole cluster is a tuple of numbers (`exhaustive_world.py`).
-Equal numbers mean equal content: of all machines, lanes, the disk, and what clients have seen, as far as a check asks
-for it (`exhaustive_machines.py`). A state that was reached before is not searched again, so schedules that differ only
-in the order of independent deliveries are searched once. An execution is a path from a state with a choice to the end
-of the run or to a known state.
+The search is depth-first. A cluster state is a tuple of integers (`exhaustive_world.py`) that identify the contents of
+the state machines (`exhaustive_machines.py`), the lanes, the disk and the clients' histories. Visited states are
+skipped, so schedules that differ only in the order of independent deliveries are explored once. An execution is a path
+from a branching state to the end of the run or to a visited state.
 
-What can happen in a state: the oldest message of a lane is delivered; a matcher copies or sweeps out one more entry; a
-client sends its next message; the process that is to crash does so. Three things always happen at once. Another
-schedule, which is searched, shows the same as postponing them would:
+A step delivers a lane's oldest message, lets a matcher copy or sweep one entry, sends a client's next message, or
+crashes a process. Three kinds of event always run immediately, because delaying them is equivalent to another schedule
+that is explored:
 
-    deliveries to the coordinator    It collects answers in any order, and its next message waits on a lane. So a slow
-                                     answer looks to all others like a slow message from the coordinator. It crashes
-                                     between any two of its instructions, which also covers the loss of a message to it.
-    Drained, except for matchers     A connection point, access point or exit point gathers messages until it is told
-                                     Drained. They can wait on their lanes as well, and whatever else goes the same way
-                                     makes them leave first. Not covered: two publications in one batch.
-    bytes of clients                 A client's socket counts as a part of its connection point.
+    deliveries to the coordinator    It accepts replies in any order, so a late reply is indistinguishable from a
+                                     late message from the coordinator. It can crash between any two instructions,
+                                     which also covers the loss of a message to it.
+    Drained, except for matchers     The other roles batch messages until Drained. The messages can equally wait on
+                                     their lanes, and any other message on the same lane flushes them first.
+                                     Not covered: two publications in one batch.
+    bytes from clients               A client's socket is treated as part of its connection point.
 
-Also not covered: clocks (there is no Tick, so no time-out and no heartbeat, and what is swept out later stays),
-processes that start slowly, changes of size in several steps (the strategy is `all_at_once`), and clients that
-reconnect and send again.
+Also not covered: time (no Tick, so no timeouts, heartbeats or deferred sweeps), slow process starts, scaling in several
+waves (the strategy is `all_at_once`), and clients that reconnect and retransmit.
 
-Where a scope has too many states, the search is bounded by postponements, as in delay-bounded scheduling (Emmi, Qadeer,
-Rakamaric, POPL 2011). There are two usual schedules. One delivers data first, then lets matchers do their own work, and
-delivers the coordinator's messages when nothing else is left; the other one has the reverse order. A postponement holds
-one thing back from any moment until any later one: the oldest message of a lane, with all behind it, or one step of a
-matcher's own work. `complete up to K postponements` means that no schedule with at most K postponements to either usual
-one is wrong, with clients' messages and the crash at every moment. `complete` means all schedules; the scopes named
-alone-... are searched in this way.
+Large scopes use delay-bounded scheduling (Emmi, Qadeer, Rakamaric, POPL 2011) with two default schedules. One delivers
+data first, then runs the matchers' background work, and delivers the coordinator's messages last; the other uses the
+reverse order. A postponement delays one lane, or one step of a matcher's background work, for any length of time.
+`complete up to K postponements` means that every schedule within K postponements of a default one passed, with the
+clients' messages and the crash at every step. `complete` means that all schedules passed; the `alone-*` scopes are
+searched without a bound.
 
-Checked after each step: a notification matches a subscription that is open at that moment, comes once, and in its
-publisher's order; it names all subscriptions that match and do not change; what is acknowledged was handed over; no
-machine breaks an invariant of its own. Checked at every end: everything has arrived and is acknowledged; the operation
-is over; all slices serve the coordinator's view; each subscription is at the matcher that owns its group and nowhere
-else; nothing is left of another epoch (`exhaustive_world.py`).
+Checked after each step: every notification matches an open subscription, arrives once and in publisher order, and lists
+all matching subscriptions that are not being changed; acknowledged publications have been delivered; the state
+machines' own invariants hold. Checked at the end: everything is delivered and acknowledged; the operation has finished;
+all slices serve the coordinator's view; each subscription is only at the matcher that owns its key group; no state from
+another epoch remains (`exhaustive_world.py`).
 """
 
 from __future__ import annotations
@@ -65,7 +61,7 @@ Held = frozenset[Move]
 Key = tuple[tuple[int, ...], Held]
 
 BACKWARDS = Move("backwards")
-"""Stands among the postponed moves if the usual schedule is the one in reverse order."""
+"""A marker in the set of postponed moves that selects the reversed default schedule."""
 
 OUT = Layers(access_points=2, matchers=2)
 IN = Layers(access_points=2, matchers=3)
@@ -78,7 +74,7 @@ SCOPES: dict[str, Scope] = {
     "matchers-in": Scope("matchers 3 -> 2, one unsubscribes", IN, IN_TARGET, "unsubscribe", (LEFT, RIGHT)),
     "matchers-in-order": Scope("matchers 3 -> 2, one publishes twice", IN, IN_TARGET, "", (LEFT, LEFT, RIGHT)),
     "exit-points-out": Scope("exit points 1 -> 2, one publisher moves", OUT, EXIT_TARGET, "", (LEFT, LEFT, RIGHT)),
-    # Fewer messages, and so more postponements.
+    # Fewer messages, so the search reaches more postponements.
     "small-unsubscribe": Scope("matchers 2 -> 3", OUT, OUT_TARGET, "unsubscribe", (LEFT,), access_point=1),
     "small-subscribe": Scope("matchers 2 -> 3", OUT, OUT_TARGET, "subscribe", (LEFT,)),
     "small-order": Scope("matchers 3 -> 2, one publishes twice", IN, IN_TARGET, "", (LEFT, LEFT)),
@@ -89,7 +85,7 @@ SCOPES: dict[str, Scope] = {
     "coordinator-exit-points": Scope("exit points 1 -> 2", OUT, EXIT_TARGET, "", (LEFT, LEFT), "coordinator"),
     "newcomer-out": Scope("matchers 2 -> 3", OUT, OUT_TARGET, "unsubscribe", (LEFT,), "newcomer"),
     "newcomer-exit-points": Scope("exit points 1 -> 2", OUT, EXIT_TARGET, "", (LEFT, LEFT), "newcomer"),
-    # Nothing but the change itself, and all there is to it.
+    # Only the view change, without client traffic; all schedules are explored.
     "alone-out": Scope("matchers 2 -> 3, alone", OUT, OUT_TARGET, "", (), whole=True),
     "alone-in": Scope("matchers 3 -> 2, alone", IN, IN_TARGET, "", (), whole=True),
     "alone-exit-points": Scope("exit points 1 -> 2, alone", OUT, EXIT_TARGET, "", (), whole=True),
@@ -97,18 +93,18 @@ SCOPES: dict[str, Scope] = {
 }
 
 LIMIT = 300_000
-"""Executions per scope unless something else is asked for; about a minute each, and 1 GB of memory."""
+"""Default number of executions per scope, which takes about a minute and 1 GB of memory."""
 
 
 @dataclass
 class Outcome:
     """The result of a search.
 
-    states, moves, executions: how many were searched.
-    complete:       all schedules were searched.
-    postponements:  all schedules with up to this many were searched; -1: not even those without any.
-    levels:         how many executions it took until those with up to 0, 1, ... postponements were searched.
-    failure:        what went wrong; schedule: the steps that led to it.
+    states, moves, executions: How many of each were explored.
+    complete: Whether all schedules were explored.
+    postponements: The largest postponement bound that was fully explored, or -1 if none was.
+    levels: The cumulative number of executions needed to finish each bound, starting at 0.
+    failure, schedule: The error, if any, and the steps that led to it.
     """
 
     scope: str
@@ -135,7 +131,7 @@ class Outcome:
 
 
 class Search:
-    """One scope's search. limit: executions after which it stops."""
+    """The search of one scope, which stops after `limit` executions."""
 
     def __init__(self, graph: Graph, limit: int, outcome: Outcome) -> None:
         self._graph = graph
@@ -162,14 +158,14 @@ class Search:
         outcome.complete = True
 
     def _layer(self, layer: list[Key]) -> list[Key]:
-        """Search what can be reached from these states without another postponement; return the states beyond one."""
+        """Explore the states reachable without another postponement; return the states that need one more."""
         graph, came, outcome = self._graph, self._came, self._outcome
         beyond: list[Key] = []
         stack = layer
         deeper = False
         while stack:
             if not deeper:
-                # From anywhere: where the limit cuts the search off, something of everything was seen.
+                # Resume at a random stack entry, so that a truncated search still samples the whole space.
                 place = self._rng.randrange(len(stack))
                 stack[place], stack[-1] = stack[-1], stack[place]
             key = stack.pop()
@@ -206,7 +202,7 @@ class Search:
         return beyond
 
     def _choices(self, moves: list[Move], held: Held) -> tuple[list[Move], Move | None]:
-        """Return the moves to try (the usual one, those held back, a crash), and the one that may be postponed."""
+        """Return the moves to try (the default, postponed moves, a crash), and the move that may be postponed."""
         if self._graph.scope.whole:
             return moves, None
         free = [move for move in moves if move in held or move.kind in ("crash", "cut")]
@@ -218,7 +214,7 @@ class Search:
         return [usual, *free], usual if can_wait else None
 
     def _try(self, key: Key, move: Move | None) -> tuple[int, ...] | None:
-        """Return the state after a move, or without a move check that this is a good end. None: it failed."""
+        """Return the state after `move`, or check the final state if `move` is None. Return None on failure."""
         try:
             if move is not None:
                 return self._graph.after(key[0], move)
@@ -233,7 +229,7 @@ class Search:
             return None
 
     def _way(self, key: Key, last: Move | None) -> list[str]:
-        """Return the steps that led to a state, and one more move, in words."""
+        """Return descriptions of the steps that led to a state, followed by the move `last`."""
         steps: list[tuple[Key, Move | None, Held]] = [(key, last, frozenset())]
         while (came := self._came[key]) is not None:
             steps.append((came[0], came[1], key[1] - came[0][1]))
@@ -249,10 +245,10 @@ class Search:
 
 
 def explore(name: str, limit: int = LIMIT, mutant: str | None = None) -> Outcome:
-    """Search a scope; with a mutant, the machines are broken in that way."""
+    """Search the named scope, optionally with a mutant applied."""
     outcome = Outcome(name, mutant)
     began = time.monotonic()
-    gc.disable()  # it would look at millions of tuples again and again, and there is little to collect
+    gc.disable()  # it would rescan millions of tuples and find little garbage
     try:
         with applied(mutant), Graph(SCOPES[name]) as graph:
             Search(graph, limit, outcome).run()

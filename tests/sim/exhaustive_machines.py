@@ -1,8 +1,8 @@
-"""The machines as a finite graph: a state that is reached twice is one node, and each step is computed once.
+"""Memoises state machines for the exhaustive search, so that each transition is computed once.
 
-A machine is a function of its state and an event. Here each state that was met has a number, found by its content
-(`frozen`), and the outcome of each event in it is remembered. So a search over the whole cluster handles numbers, and
-a real machine works only where something new happens: a copy of it (`twin`) takes the event.
+Each distinct state, compared by content (`Frozen`), gets an integer id, and the result of each (state, event) pair is
+cached. The search works on these ids. On a cache miss, a deep copy (`twin`) of the real state machine handles the
+event.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from cluster.view import View
 from cluster.wire.codec import decode_message, encode_message
 
 LIVE = 3000
-"""Machines kept in memory; others are made again from their history when they are needed."""
+"""Number of state machines kept in memory. Evicted ones are rebuilt by replaying their events."""
 
 CONSTANT = frozenset({"targets", "sources", "_buffers"})
-"""Attributes left out of the comparison: they follow from others and never change, or are empty between two events."""
+"""Attributes ignored when comparing states, because they are derived constants or are empty between events."""
 
 IRRELEVANT = frozenset(
     {
@@ -50,14 +50,15 @@ IRRELEVANT = frozenset(
         ),
     }
 )
-"""Attributes left out of the comparison, as nothing that a client or another machine sees depends on them: counters,
-settings, and what is remembered for an operator who asks."""
+"""Attributes ignored when comparing states, because they do not affect what clients or other roles observe: counters,
+settings and diagnostics.
+"""
 
 ATOMS = (type(None), bool, int, float, str, bytes, Enum, View, FunctionType, type, np.dtype)
 
 
 class Groups(dict[int, dict[int, SubscriptionChange]]):
-    """The key groups of a table, of which few hold anything; iterating gives all of them, as a list would."""
+    """A sparse replacement for a table's list of key groups. Iteration includes the empty groups."""
 
     def __missing__(self, group: int) -> dict[int, SubscriptionChange]:
         self[group] = {}
@@ -86,7 +87,7 @@ def _attributes(machine: object) -> Iterator[tuple[str, Any]]:
 
 
 def twin(thing: Any, known: dict[int, Any]) -> Any:
-    """Return a deep copy that shares only what cannot change. Parts that shared an object share its copy."""
+    """Return a deep copy that shares immutable objects and preserves aliasing."""
     if isinstance(thing, ATOMS):
         return thing
     kind = type(thing)
@@ -139,14 +140,14 @@ def twin(thing: Any, known: dict[int, Any]) -> Any:
 
 
 class Frozen:
-    """Turns the content of a machine into a value; two such values are equal exactly if the machines are."""
+    """Converts a state machine to a hashable value that is equal exactly for equal states."""
 
     def __init__(self, intern: Callable[[object], int]) -> None:
         self._intern = intern
         self._views: dict[int, tuple[View, int]] = {}
 
     def of(self, thing: Any, met: dict[int, int]) -> Any:
-        """Return the value. Two references to one object give another value than references to two equal objects."""
+        """Return the hashable form of `thing`, distinguishing a shared object from two equal objects."""
         if isinstance(thing, View):
             view = self._views.get(id(thing))
             if view is None:
@@ -191,24 +192,24 @@ Machine = Role | Coordinator
 
 
 class Pool:
-    """All states of all machines that were met, by number, and what each event leads to.
+    """Assigns ids to the states of all state machines, and caches their transitions.
 
-    things: what has a number, by number; equal things have one number.
+    `things` holds the interned values, indexed by id.
     """
 
     def __init__(self) -> None:
         self.things: list[Any] = []
         self._numbers: dict[Any, int] = {}
         self._frozen = Frozen(self.intern)
-        self._messages: dict[int, Message] = {}  # by the number of its bytes: the one object that stands for it
-        self._message_numbers: dict[int, int] = {}  # by id of that object
+        self._messages: dict[int, Message] = {}  # id of the encoded bytes -> canonical message
+        self._message_numbers: dict[int, int] = {}  # id() of a canonical message -> its id
         self._local_numbers: dict[Any, int] = {}
         self._origins: list[tuple[Callable[[], Machine] | int, Event | None]] = []
         self._live: OrderedDict[int, Machine] = OrderedDict()
         self._steps: dict[tuple[int, Any], tuple[int, list[Instruction]]] = {}
 
     def intern(self, thing: Any) -> int:
-        """Return the number that stands for a hashable value."""
+        """Return the id of a hashable value; equal values share an id."""
         number = self._numbers.get(thing)
         if number is None:
             number = self._numbers[thing] = len(self.things)
@@ -216,15 +217,15 @@ class Pool:
         return number
 
     def message_number(self, message: Message) -> int:
-        """Return the number of a message that came out of `step`, or was brought in by `canonical`."""
+        """Return the id of a message returned by `step` or `canonical`."""
         return self._message_numbers[id(message)]
 
     def message(self, number: int) -> Message:
-        """Return the message of a number."""
+        """Return the message with this id."""
         return self._messages[number]
 
     def canonical(self, message: Message) -> Message:
-        """Return the one object that stands for all messages with these bytes; it has been through its encoding."""
+        """Return the single shared object for all messages with this encoding, decoded from its bytes."""
         body = encode_message(message)
         number = self.intern(body)
         known = self._messages.get(number)
@@ -236,11 +237,11 @@ class Pool:
 
     @property
     def locals(self) -> int:
-        """How many different states of single machines were reached."""
+        """The number of distinct states reached by individual state machines."""
         return len(self._origins)
 
     def root(self, key: Any, make: Callable[[], Machine]) -> int:
-        """Return the state of a machine that `make` returns; key: the arguments that it is made from."""
+        """Return the id of the initial state that `make()` creates. `key` identifies the constructor arguments."""
         place = ("root", key)
         number = self._local_numbers.get(place)
         if number is None:
@@ -259,7 +260,7 @@ class Pool:
             self._live.popitem(last=False)
 
     def machine(self, number: int) -> Machine:
-        """Return the machine in a state, which the caller must not change."""
+        """Return the state machine for a state id. The caller must not modify it."""
         machine = self._live.get(number)
         if machine is not None:
             self._live.move_to_end(number)
@@ -274,7 +275,7 @@ class Pool:
         return machine
 
     def step(self, number: int, event: Event | None) -> tuple[int, list[Instruction]]:
-        """Return the state after an event (None: the coordinator's start), and the machine's instructions."""
+        """Return the next state id and the instructions for an event. The event None starts the coordinator."""
         key: Any
         if isinstance(event, Received):
             key = number, event.peer, self._message_numbers[id(event.message)]

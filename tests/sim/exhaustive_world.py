@@ -1,11 +1,10 @@
-"""A small cluster as a graph: what can happen in a state, and which state it leads to.
+"""The state graph of a small cluster: the moves possible in each state, and the states they lead to.
 
-The machines and the assembly are the real ones. For each step the assembly is set to a state, one thing happens, and
-the new state is read from it. In place of a matcher's compiled index, which cannot be copied, there is the scan, which
-agrees with it (`properties/test_index.py`).
+Each step loads a state into a real `Assembly`, runs one move and saves the new state. Matchers use a linear scan
+instead of the compiled index, which cannot be copied; `properties/test_index.py` checks that the two agree.
 
-A state holds the states of all machines, the lanes, the coordinator's disk, and what the clients have seen so far, as
-far as it decides what they may see next.
+A state covers all state machines, the lanes, the coordinator's disk, and the part of the clients' history that
+determines what they may receive next.
 """
 
 from __future__ import annotations
@@ -63,27 +62,27 @@ from tests.sim.exhaustive_machines import Pool, SmallTable
 
 CP = Peer(CONNECTION_POINT, 0)
 EAGER = (CONNECTION_POINT, ACCESS_POINT, EXIT_POINT)
-"""Layers that are told Drained as soon as they have gathered messages; `exhaustive.py` says why."""
+"""Layers that receive Drained immediately after buffering a message; see `exhaustive.py` for the reason."""
 
 EVERYTHING = "exists id"
 NOTHING = "missing id"
 SUBSCRIBER, LEFT, RIGHT, IDLE = 0, 1, 2, 3
-"""Numbers of the clients. One access point serves the subscriber and RIGHT, the other one LEFT."""
+"""Client indexes. SUBSCRIBER and RIGHT share one access point, and LEFT uses the other."""
 
 Facts = frozenset[tuple[Any, ...]]
 
 
 @dataclass(frozen=True)
 class Scope:
-    """A small cluster, the target, and what clients do while it is followed.
+    """One model-checking scenario: a small cluster, a scaling target, and the clients' actions during scaling.
 
-    what:     the scope in a sentence.
-    target:   the arguments of `scale`.
-    change:   subscribe, unsubscribe or replace: what the subscriber does to a subscription that moves; "" for nothing.
-    publish:  who publishes one publication each, by client; one client's in this order.
-    crash:    who dies once, at any step: "", coordinator, newcomer.
-    access_point: the subscriber's; access point 0 hears of everything first in the usual schedule.
-    whole:    all schedules are to be looked at at once, without a bound on postponements.
+    what: A one-line description.
+    target: The arguments of `scale`.
+    change: The action on a subscription that moves: "subscribe", "unsubscribe", "replace", or "" for none.
+    publish: The client index of each publication, in order.
+    crash: The process that crashes once, at any step: "coordinator", "newcomer", or "" for none.
+    access_point: The subscriber's access point. In the default schedule, access point 0 receives messages first.
+    whole: Explore all schedules, with no bound on postponements.
     """
 
     what: str
@@ -98,7 +97,7 @@ class Scope:
 
 @dataclass(frozen=True, eq=False)
 class Move:
-    """One thing that can happen; there is one object for each. kind: deliver, drain, send, crash, cut."""
+    """A transition of the state graph, interned. `kind` is deliver, drain, send, crash or cut."""
 
     kind: str
     sender: Peer | None = None
@@ -107,25 +106,25 @@ class Move:
 
 
 class Handle:
-    """Stands in the assembly for a machine: the number of its state, which the pool knows."""
+    """Replaces a state machine in the assembly. It holds only a state id and delegates events to the pool."""
 
     def __init__(self, pool: Pool, number: int) -> None:
         self._pool = pool
         self.number = number
 
     def handle(self, event: Event) -> list[Instruction]:
-        """Take one event; return what to do about it, in order."""
+        """Apply an event and return the resulting instructions."""
         self.number, instructions = self._pool.step(self.number, event)
         return instructions
 
     def start(self) -> list[Instruction]:
-        """Return what a coordinator does first."""
+        """Start the coordinator and return its first instructions."""
         self.number, instructions = self._pool.step(self.number, None)
         return instructions
 
 
 class Graph:
-    """A scope's states, as tuples of numbers, and the moves between them. `close` it, or use it with `with`."""
+    """The state graph of one scope. It patches other modules, so call `close` or use it as a context manager."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
@@ -133,9 +132,9 @@ class Graph:
         self._facts: set[tuple[Any, ...]] = set()
         self._cut: int | None = None
         self._moves: dict[tuple[Any, ...], Move] = {}
-        self._deliveries: dict[int, list[Move]] = {}  # by the number of the lanes
-        self._drains: dict[int, list[Move]] = {}  # by the number of the roles
-        self.story: list[str] | None = None  # what happens, while somebody wants to know
+        self._deliveries: dict[int, list[Move]] = {}  # cached by the id of the lanes' state
+        self._drains: dict[int, list[Move]] = {}  # cached by the id of the roles' state
+        self.story: list[str] | None = None  # step descriptions; None unless recording
         self._patches = [
             patch.multiple(
                 transfer, WINDOW_ENTRIES=1, ACK_ENTRIES=1, CHUNK_ENTRIES=1, EARNED_US=0, STEP_US=transfer.SEND_US
@@ -158,7 +157,7 @@ class Graph:
         self.close()
 
     def close(self) -> None:
-        """Put back what was replaced in other modules."""
+        """Undo the patches to other modules."""
         for one in reversed(self._patches):
             one.stop()
         self._patches = []
@@ -183,7 +182,7 @@ class Graph:
         return Handle(self.pool, self.pool.root(("coordinator", memory, *history), make))
 
     def machine_of(self, peer: Peer) -> Any:
-        """Return a machine in the loaded state, which the caller must not change."""
+        """Return a role's state machine in the loaded state. The caller must not modify it."""
         role = self.pool.machine(self._assembly.roles[peer].number)  # type: ignore[attr-defined]
         assert isinstance(role, Role), f"{peer} is no role"
         return role.machine
@@ -194,10 +193,10 @@ class Graph:
         assert isinstance(machine, Coordinator), "another machine"
         return machine
 
-    # The beginning -----------------------------------------------------------------------------------------------
+    # Setup
 
     def _begin(self) -> None:
-        """Bring the cluster up, the clients in, and the target to the coordinator."""
+        """Start the cluster, connect the clients and send the scaling request to the coordinator."""
         scope = self.scope
         self._config = Config(layers=scope.layers)
         self._assembly = Assembly(self._config, self._client_output)
@@ -222,7 +221,7 @@ class Graph:
         answer = self._assembly.request(self.pool.canonical(OperatorRequest("scale", msgspec.json.encode(target))))  # type: ignore[arg-type]
         assert answer is not None, "no answer"
         assert not getattr(answer, "error", ""), answer
-        self._unsent = [0] * len(self._names)  # by client: how much of what it is to send it has sent
+        self._unsent = [0] * len(self._names)  # frames sent so far, by client
         self._crashed = not scope.crash
         self._hurry()
         self.first = self._save()
@@ -248,7 +247,7 @@ class Graph:
         return ["subscriber", left, next(name for name in staying if name != left), "idle"]
 
     def _choose_subscriptions(self) -> None:
-        """Pick subscription numbers: one that is changed, and one for every pair of a present and a next owner."""
+        """Choose subscription numbers: one to change, and one for each pair of old and new owning matcher."""
         slots = range(self.scope.layers.matchers)
         before = even_owners(list(slots))
         after = reassign(before, list(range(self.scope.target.get("matchers", len(slots)))))
@@ -318,7 +317,7 @@ class Graph:
                     require(False, f"client {client} is told {frame}")
 
     def _possible(self, client: int, sequence: int) -> set[bool]:
-        """Return whether the subscription that changes may match a publication: every answer allowed at the moment."""
+        """Return the currently legal answers to whether the changing subscription matches this publication."""
         before, after = {"subscribe": (False, True), "": (False, False)}.get(self.scope.change, (True, False))
         possible = set()
         if ("behind", client, sequence) not in self._facts:
@@ -381,7 +380,7 @@ class Graph:
         )
 
     def load(self, state: tuple[int, ...]) -> None:
-        """Put the assembly and the clients into a state."""
+        """Restore the assembly and the clients to a saved state."""
         assembly_, pool = self._assembly, self.pool
         coordinator, lanes, roles, links, disk, clients = state
         assembly_.coordinator = Handle(pool, coordinator)  # type: ignore[assignment]
@@ -408,14 +407,14 @@ class Graph:
         return move
 
     def moves(self, state: tuple[int, ...]) -> list[Move]:
-        """Return what can happen in a state, the usual move first, as a new list."""
+        """Return a new list of the moves possible in a state, with the default move first."""
         lanes = self._deliveries.get(state[1])
         if lanes is None:
             pairs = [(lane[0], lane[1]) for lane in self.pool.things[state[1]]]
             pairs.sort(key=lambda pair: (pair[1] != COORDINATOR_PEER, pair[0] == COORDINATOR_PEER, pair))
             lanes = self._deliveries[state[1]] = [self._move("deliver", *pair) for pair in pairs]
         if lanes and lanes[0].receiver == COORDINATOR_PEER:
-            return [lanes[0], *self._crashes(state, lanes[0])]  # only where it is to crash; see `_hurry`
+            return [lanes[0], *self._crashes(state, lanes[0])]  # only if it is due to crash; see `_hurry`
         drains = self._drains.get(state[2])
         if drains is None:
             busy = [peer for peer, _, number in self.pool.things[state[2]] if self._busy(number)]
@@ -433,11 +432,11 @@ class Graph:
 
     @property
     def postponed(self) -> list[Move]:
-        """The moves that are postponed at the beginning: clients' messages, as they may come at any time."""
+        """The initially postponed moves: the clients' sends, which may happen at any step."""
         return [self._move("send", None, None, one) for one in range(len(self._names)) if self._requests(one)]
 
     def _crashes(self, state: tuple[int, ...], urgent: Move | None) -> list[Move]:
-        """Return the crashes that are possible in a state; urgent: what the coordinator is about to take."""
+        """Return the crashes possible in a state. `urgent` is the pending delivery to the coordinator, if any."""
         crash = self.scope.crash
         if self.pool.things[state[5]][2]:
             return []
@@ -469,8 +468,9 @@ class Graph:
         return len(instructions)
 
     def after(self, state: tuple[int, ...], move: Move) -> tuple[int, ...]:
-        """Return the state after a move and after everything that is never postponed. Raises what a machine or a check
-        raises."""
+        """Return the state after `move` and all the immediate events that follow it. Exceptions from state machines and
+        checks propagate.
+        """
         self.load(state)
         self._cut = None
         match move:
@@ -512,7 +512,7 @@ class Graph:
             self.story.append(text)
 
     def _hurry(self) -> None:
-        """Do everything that is never postponed. A coordinator that is to crash may do so between any two steps."""
+        """Run all events that are never postponed, except deliveries to a coordinator that is due to crash."""
         assembly_ = self._assembly
         patient = self.scope.crash == "coordinator" and not self._crashed
         while True:
@@ -536,7 +536,7 @@ class Graph:
         return instructions[:kept]
 
     def named(self, move: Move) -> str:
-        """Return a postponed move in words."""
+        """Return a description of a postponed move."""
         match move.kind:
             case "drain":
                 return f"{move.receiver}'s own work"
@@ -545,13 +545,10 @@ class Graph:
             case _:
                 return f"{move.sender} -> {move.receiver}"
 
-    # What must hold at rest --------------------------------------------------------------------------------------
+    # Final-state invariants
 
     def check_rest(self, state: tuple[int, ...]) -> None:
-        """Check, when nothing moves any more, that everything is done and nothing of the view change is left.
-
-        Raises Violation.
-        """
+        """Check that in a final state all work is complete and no view-change state remains. Raises Violation."""
         self.load(state)
         for client in (LEFT, RIGHT):
             for sequence in range(1, self._requests(client) + 1):
@@ -614,7 +611,7 @@ def _frames(data: bytes) -> tuple[frames.ServerFrame, ...]:
 
 
 def _notifications(frame: frames.Notify) -> list[tuple[str, int, tuple[int, ...]]]:
-    """Return publisher, sequence and numbers of each notification in a frame."""
+    """Return (publisher, sequence number, subscription numbers) for each notification in a frame."""
     count = len(frame.run) // 4
     matches = struct.unpack(f"<{count}I", frame.matches)
     numbers = struct.unpack(f"<{sum(matches)}I", frame.numbers)
@@ -629,7 +626,7 @@ def _notifications(frame: frames.Notify) -> list[tuple[str, int, tuple[int, ...]
 
 
 def shown(message: Any) -> str:
-    """Return a message in words: its type, and the fields that tell it from others."""
+    """Format a message as its type and its identifying fields."""
     name = type(message).__name__
     parts = []
     for field in ("epoch", "access_point", "sequence", "first_sequence", "end"):

@@ -1,9 +1,9 @@
-"""What each fold of a run has taken and told, and the definitions of the rules that judge it (`listeners.py`).
+"""Logs the input and output of each fold (a running rule), and checks them against reference implementations.
 
-A log follows its state: whenever a fold is saved or handed over, the length of its log goes with it, and the fold that
-is resumed from there gets that much of the log. So what a crash loses is lost from the log as well.
+When a fold is saved or handed over, the length of its log is recorded, and the resumed fold continues from that prefix.
+Input that a crash loses is therefore also lost from the log.
 
-The definitions are written anew here and share no code with the folds.
+The reference implementations share no code with the folds. `listeners.py` has the clients.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ LASTING_MS = 50
 
 @dataclass
 class Log:
-    """What one fold took, and told.
+    """The readings that one fold consumed (`taken`) and the results that it emitted (`told`).
 
-    late: a reading came when its time was over, so that by their own times the readings tell something else.
-    pauses: when its connection point died, when the next one began, and how much was told by then.
-    is_complete: everything that is due has been told.
+    late: Whether a reading arrived too late, so that the results differ from those by event time.
+    pauses: For each crash of its connection point: the crash time, the restart time and the results so far.
+    is_complete: Whether all due results have been emitted.
     """
 
     taken: list[tuple[Arrival, dict[str, Any]]] = field(default_factory=list)
@@ -46,11 +46,11 @@ class Log:
     is_complete: bool = False
 
     def copy(self) -> Log:
-        """Return one that goes its own way from here."""
+        """Return an independent copy of the log."""
         return Log([*self.taken], [*self.told], self.late, [*self.pauses])
 
     def require_told(self, found: list[Any], expected: list[Any]) -> None:
-        """Compare; a fold that has ended may not have come to the last of what is expected."""
+        """Check that the results equal `expected`, or a prefix of it if the log is incomplete."""
         require(found == (expected if self.is_complete else expected[: len(found)]), f"told {found}, not {expected}")
 
 
@@ -72,7 +72,7 @@ def _hysteresis(log: Log) -> None:
 
 
 def _first(log: Log) -> None:
-    """Look at each moment at the whole window."""
+    """Check the results by recomputing the whole window at each point in time."""
     if log.late:
         return
     times: list[int] = []
@@ -105,8 +105,9 @@ def _periodical(log: Log) -> None:
 
 
 def _by_station(log: Log) -> dict[str, list[tuple[int, Any]]]:
-    """Return the time and a of each station's readings, without the stations where one has overtaken another: when that
-    counts depends on what the fold remembers of the key."""
+    """Return (time, `a`) of the readings by station. Stations with out-of-order readings are omitted, because their
+    results depend on the state that the fold still holds for the key.
+    """
     found: dict[str, list[tuple[int, Any]]] = {}
     for arrival, attributes in log.taken:
         if "station" in attributes:
@@ -115,15 +116,16 @@ def _by_station(log: Log) -> dict[str, list[tuple[int, Any]]]:
 
 
 def _require_begun(log: Log, expected: dict[str, list[tuple[float, str]]]) -> None:
-    """Check what was told of each station."""
+    """Check each station's results against `expected`."""
     for station, due in expected.items():
         found = [(one.at_us, one.what) for one in log.told if one.key == key_of_values((station,))]
         log.require_told(found, due)
 
 
 def _require_alternating(log: Log, words: tuple[str, str], length_ms: int, holds: Callable[[int], bool]) -> None:
-    """Check what holds however late readings came and whatever died: the words alternate, the first one takes its time
-    besides any pause, and it is the last word if `holds` for the station's last reading."""
+    """Check the invariants that survive late readings and crashes: the two `words` alternate, and the first takes
+    `length_ms` excluding pauses and is the final result if `holds` for the station's last reading.
+    """
     newest = {attributes["station"]: attributes["a"] for _, attributes in log.taken if "station" in attributes}
     for station, a in newest.items():
         found = [one.what for one in log.told if one.key == key_of_values((station,))]
@@ -197,11 +199,11 @@ RULES: dict[str, Callable[[Log], None]] = {
     f"exists a then silent {WINDOW_MS}ms per station": _silent,
     f"exists id then every {PERIOD_MS}ms urgent a > 6": _periodical,
 }
-"""Each with its definition: it raises Violation where a fold has told something else."""
+"""Maps each rule to a function that checks a fold's log and raises Violation for a wrong result."""
 
 
 class FoldLogs:
-    """The logs of all folds there were. died_us: by slot, when its connection point last died."""
+    """The logs of all folds in a run. `died_us` holds the time of each connection point's last crash, by slot."""
 
     def __init__(self) -> None:
         self.all: dict[Fold, Log] = {}
@@ -214,7 +216,7 @@ class FoldLogs:
 
     @contextmanager
     def noted(self) -> Iterator[None]:
-        """Have what folds take and tell written down."""
+        """Patch the folds to log their input and output while the context is active."""
         take, numbered, head, resume = Fold.take, Fold._numbered, Fold.head, Fold.resume
         restore, tick = FoldResumption.restore, Folds.tick
 
@@ -265,12 +267,12 @@ class FoldLogs:
             patch.multiple(Fold, take=noted_take, _numbered=noted_numbered, head=noted_head, resume=noted_resume),
             patch.object(FoldResumption, "restore", noted_restore),
             patch.object(Folds, "tick", checked_tick),
-            patch.object(records, "SMALL_ROW_BYTES", 100),  # so that rows are saved as steps, too
+            patch.object(records, "SMALL_ROW_BYTES", 100),  # also exercise incremental saving of rows
         ):
             yield
 
     def check(self, *, valid: bool) -> None:
-        """Check every log. valid: COUNTING is given what is valid, which is not in order with what comes live."""
+        """Check every log. `valid` means that COUNTING also gets valid publications, unordered with live ones."""
         for fold, log in self.all.items():
             rule = next(rule for rule in RULES if rule.endswith(fold.query.text))
             names = [((one.publisher, one.instance), one.sequence) for one, _ in log.taken]

@@ -1,7 +1,7 @@
-"""Ways to tell something else than a rule's definition says, or to forget to; see `mutants.py`.
+"""Mutants that make rules emit wrong results or omit results; see `mutants.py`.
 
-What a fold does with the readings that it takes is compared with definitions on random streams as well, in
-`properties/test_folding.py`; these are about its place in the cluster.
+They break the integration of folds with the cluster. `properties/test_folding.py` checks the folds themselves against
+reference implementations on random streams.
 """
 
 from __future__ import annotations

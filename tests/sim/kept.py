@@ -1,4 +1,4 @@
-"""Checks that connection points keep only what present clients need, and nothing of those that have left."""
+"""Leak checks: connection points must hold only the state that their current clients need."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _machines(world: World) -> Iterator[tuple[Peer, ConnectionPoint]]:
 
 
 def _remembers(world: World) -> bool:
-    """Tell whether a session knows what it was given as valid."""
+    """Return whether any session still tracks the valid publications that it received initially."""
     return any(
         session.subscriptions.initials
         for _, machine in _machines(world)
@@ -30,7 +30,7 @@ def _remembers(world: World) -> bool:
 
 
 def check_present(world: World) -> None:
-    """Check what is kept while clients are connected and everything is delivered. Raises Violation."""
+    """Check for leaked state while clients are connected and everything is delivered. Raises Violation."""
     if _remembers(world):
         until_ms = world.now_ms + HOUSEKEEPING_MS + 100
         world.settle("what was given is forgotten", lambda: world.now_ms >= until_ms)
@@ -57,7 +57,7 @@ def check_present(world: World) -> None:
 
 
 def check_gone(world: World) -> None:
-    """Check that nothing is kept when all clients have left. Raises Violation."""
+    """Check that no client state remains after all clients have left. Raises Violation."""
     for peer, machine in _machines(world):
         for name, kept in {
             "names": machine.parts.client_names._names,

@@ -1,13 +1,13 @@
-"""Programs that listen to rules (`cluster/folding/`), in the simulator, and what must hold of what they are told.
+"""Simulated clients that subscribe to rules (`cluster/folding/`), and the checks on their results.
 
-Two checks, so that the order in which publications of several publishers come does not matter to the second:
+A fold's input and output are checked separately, so that the interleaving of publishers does not matter:
 
-    what a fold takes    is a legal delivery: each publication once, each publisher's in order, nothing missing that was
-                         published after the subscription was in force
-    what it tells        is what the rule's definition says of that; and the client gets it without a gap, after
-                         "restarted" where it has lost a connection; a durable session is never told that
+    input     each publication arrives once and in publisher order, and none is missing that was published after the
+              subscription took effect
+    output    the results are correct for that input, and the client receives them without gaps; after a lost
+              connection they begin with "restarted", except in a durable session
 
-`fold_logs.py` has the definitions.
+`fold_logs.py` has the reference implementations of the rules.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ if TYPE_CHECKING:
 
 WINDOW = 16
 BURSTS = 25
-"""How often something is published in a run because the state of a rule is about to move."""
+"""Number of extra bursts of publications per run, sent when a rule's state is about to move."""
 QUIET_MS = 1000
-"""After the grace of a plan and so much longer without anything new, all is due."""
+"""All results are due once there has been no input for the grace period plus this time."""
 
 
 @dataclass(eq=False)
 class Listening:
-    """A connection of a listener, as its wire sees it."""
+    """One connection of a `Listener`; forwards socket events to it."""
 
     program: Listener
     connection_point: int
@@ -47,25 +47,26 @@ class Listening:
 
     @property
     def name(self) -> str:
-        """For traces."""
+        """The connection's name in traces."""
         return f"{self.program.name} at {self.connection_point}"
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the wire."""
+        """Forward received bytes to the listener."""
         self.program.receive(self, data)
 
     def lost(self) -> None:
-        """The wire is gone, whoever cut it."""
+        """Notify the listener that the connection has closed."""
         self.program.lost(self)
 
 
 class Listener:
-    """A client of the SDK's pure half with a subscription for each of some rules, which it numbers in their order.
+    """A client, built on the SDK's protocol state machine, with one subscription per rule, numbered in order.
 
-    numbers: of what it was told last, by subscription. got: all that it was told since the rule last began.
-    since: by subscription, from when its state has every publication; missing until it is `ready`.
-    told_to_go: the slot to which its durable session has sent it.
-    ready: since when all its subscriptions are in force on the present connection; NEVER while they aren't.
+    numbers: The number of each subscription's last result.
+    got: The results received since the rule last restarted.
+    since: For each subscription, the stamp from which its state includes every publication; unset until `ready`.
+    told_to_go: The slot to which its durable session was redirected.
+    ready: The stamp at which all its subscriptions took effect on this connection, or NEVER.
     """
 
     def __init__(self, listeners: Listeners, client_id: str, *, durable: bool) -> None:
@@ -88,13 +89,13 @@ class Listener:
         self._connections = 0
 
     def connect(self, line: Listening) -> None:
-        """A wire stands."""
+        """Start the protocol on a newly opened connection."""
         self.line = line
         self.protocol.connection_made()
         self.write()
 
     def write(self) -> None:
-        """Write what the protocol has to say, on both connections."""
+        """Send the protocol's pending frames on the current and the former connection."""
         former = self.protocol.former.take_output() if self.protocol.former is not None else []
         for line, frames in ((self.line, self.protocol.take_output()), (self.former, former)):
             if line is not None:
@@ -102,7 +103,7 @@ class Listener:
                     self._listeners.write(line, frame)
 
     def receive(self, line: Listening, data: bytes) -> None:
-        """Take bytes of either connection."""
+        """Handle bytes received on the current or the former connection."""
         if line is self.former:
             assert self.protocol.former is not None, "a former connection without its session"
             self.protocol.former.receive(data)
@@ -119,7 +120,7 @@ class Listener:
                 self._connections += 1
                 for rule in self.rules if self._connections == 1 else ():
                     valid = rule == COUNTING and self._listeners.world.plan.validity > 0
-                    # With `block` a stopped disk holds publishers by the full queue, whatever else should hold them.
+                    # With `block`, a paused disk fills the queue, and that backpressure would mask other bugs.
                     policy = "drop_oldest" if self._listeners.world.plan.homes_die else "block"
                     request = self.protocol.requests.open(rule, policy, valid=valid)
                     inbox = self._inboxes[request.number] = Inbox()
@@ -152,7 +153,7 @@ class Listener:
             self.since = dict.fromkeys(self._inboxes, self.ready) | self.since
 
     def lost(self, line: Listening) -> None:
-        """A connection is gone."""
+        """Handle the loss of the current or the former connection."""
         if line is self.former:
             self.former = None
             self.protocol.settle()
@@ -164,7 +165,7 @@ class Listener:
         self.write()
 
     def _look(self) -> None:
-        """Take everything that has come."""
+        """Drain the inboxes and record the results."""
         for number, inbox in self._inboxes.items():
             while inbox.queue:
                 one = inbox.queue.popleft()
@@ -188,14 +189,14 @@ class Listener:
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is left to do."""
+        """Whether the listener has no pending work."""
         self.protocol.report_consumed()
         self.write()
         return self.ready != NEVER and self.protocol.delivery.at_rest
 
 
 class Listeners:
-    """The listeners of a world, and the logs of all folds there were."""
+    """Manages a run's listeners and the logs of all its folds."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -209,17 +210,17 @@ class Listeners:
 
     @property
     def subscriptions(self) -> int:
-        """How many they hold."""
+        """The total number of the listeners' subscriptions."""
         return sum(len(one.rules) for one in self.present)
 
     def write(self, line: Listening, data: bytes) -> None:
-        """Put bytes on a connection."""
+        """Send bytes on a listener's connection, if it is still open."""
         wire = self.world.wire_of(line)  # type: ignore[arg-type]
         if wire is not None:
             self.world.write(wire, data)
 
     def act(self) -> None:
-        """Connect one that isn't, or cut one off."""
+        """Pick a random listener; connect it if it is disconnected, or else possibly drop its connection."""
         one = self.rng.choice(self.present)
         if one.line is None:
             self.connect(one)
@@ -227,11 +228,11 @@ class Listeners:
             self._cut(self.rng.choice([line for line in (one.line, one.former) if line is not None]))
 
     def tick(self) -> None:
-        """Publish while a state moves, and kill a home whose rows are not on disk: chance alone seldom does either."""
+        """Force two rare cases: publishing while rule state moves, and a crash with rule state not yet on disk."""
         world = self.world
         for one in self.present:
             if not one.since and self._bursts:
-                self.connect(one)  # early, so that most of the run happens to its rules
+                self.connect(one)  # connect early, so that its rules see most of the run
         for peer in world.assembly.connection_points() if self._bursts else ():
             sessions = world.connection_point(peer.slot).parts.table.sessions.values()
             is_awaited = any(folded.awaits_state for session in sessions for folded in session.folds.values())
@@ -243,7 +244,7 @@ class Listeners:
                 self._trouble_home(peer)
 
     def _trouble_home(self, peer: Peer) -> None:
-        """Perhaps stop a home's disk, or kill it; at once if a reading is acknowledged that is not on its disk."""
+        """Randomly pause a connection point's disk or crash it. Always crash if an acknowledged reading is unsaved."""
         world = self.world
         unsaved = {write for write in world.assembly.session_disks[peer].asked() if isinstance(write, Took)}
         acknowledged = (one for one in world.publications if one.acknowledged != NEVER)
@@ -259,7 +260,7 @@ class Listeners:
             self.world.hang_up(wire)
 
     def connect(self, one: Listener, but: int | None = None) -> None:
-        """Connect it where it was told to go, or to any connection point but that one."""
+        """Connect a listener to the slot it was redirected to, or to any connection point other than `but`."""
         assembly = self.world.assembly
         serving = [peer.slot for peer in assembly.connection_points() if peer in assembly.serving and peer.slot != but]
         if serving and one.line is None:
@@ -268,22 +269,22 @@ class Listeners:
             one.connect(line)
 
     def settle(self) -> bool:
-        """Connect all of them; return whether nothing is left to do."""
+        """Gradually reconnect the listeners; return whether all are idle."""
         for one in self.present:
-            if one.line is None and self.rng.random() < 0.1:  # what is underway comes first, as a rule
+            if one.line is None and self.rng.random() < 0.1:  # usually let in-flight messages arrive first
                 self.connect(one)
             if one.former is not None and self.world.now_ms >= one.former_until_ms:
-                self._cut(one.former)  # the connection point stays, so it will not end this one
+                self._cut(one.former)  # the connection point is staying, so it will not close this connection
         return sum(one.idle for one in self.present) == len(self.present)
 
     def leave(self) -> None:
-        """They say goodbye."""
+        """Close every listener's session."""
         for one in self.present:
             one.protocol.leave(end_session=True)
             one.write()
 
     def check_rest(self) -> None:
-        """Check everything, when all is delivered and due. Raises Violation."""
+        """Check the listeners' results once everything is delivered and due. Raises Violation."""
         if not self.present:
             return
         self._bursts = 0

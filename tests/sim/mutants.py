@@ -1,8 +1,8 @@
-"""Is the checker awake? Ways to break the protocol, each of which some seed must catch.
+"""Mutation tests for the checker: deliberate protocol bugs, each of which some seed must catch.
 
-A mutant replaces a method of a real machine for as long as `applied` lasts. `Mutant.seeds` is what the tests require:
-of so many seeds from 0 on at least one fails. How many fail, as measured, is in `mutants.csv`: a mutant that few seeds
-see says how little a passed run of some hundred seeds proves about mistakes of its kind.
+A mutant patches a method of a real state machine inside the `applied` context. The tests require a failure within the
+first `Mutant.seeds` seeds. `mutants.csv` has the measured detection rates; a low rate means that a few hundred passing
+seeds say little about bugs of that kind.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ Replace = Callable[[type, str, Any], None]
 
 @dataclass(frozen=True)
 class Mutant:
-    """what: the mistake, in a sentence. seeds: it is caught within so many, 0 if none is known.
+    """A deliberate protocol bug, described by `what` and installed by `apply`.
 
-    scenario: of those runs; without deaths, if it is not about them: a recovery puts right what it did not break.
-    apply: makes it, with the patcher given.
+    seeds: The number of seeds within which it is caught; 0 if no seed is known to catch it.
+    scenario: The scenario to run; one without crashes unless the bug needs them, because recovery can mask it.
     """
 
     what: str
@@ -72,7 +72,7 @@ MUTANTS: dict[str, Mutant] = {}
 def mutant(
     what: str, *, seeds: int, scenario: str = "undying"
 ) -> Callable[[Callable[[Replace], None]], Callable[[Replace], None]]:
-    """Enter a mutant under its function's name."""
+    """Return a decorator that registers a mutant under its function's name."""
 
     def enter(apply: Callable[[Replace], None]) -> Callable[[Replace], None]:
         MUTANTS[apply.__name__.replace("_", "-")] = Mutant(what, seeds, scenario, apply)
@@ -83,7 +83,7 @@ def mutant(
 
 @contextmanager
 def applied(name: str | None) -> Iterator[None]:
-    """Break the machines in the named way; None leaves them whole."""
+    """Apply the named mutant while the context is active; None applies nothing."""
     with ExitStack() as stack:
         if name is not None:
 
@@ -120,7 +120,7 @@ def one_answer_is_enough(replace: Replace) -> None:
 
 
 def _changed(message: Any, **values: Any) -> Any:
-    """Return the message with other values in these fields."""
+    """Return a copy of the message with the given fields replaced."""
     return type(message)(**({name: getattr(message, name) for name in message.__struct_fields__} | values))
 
 

@@ -1,11 +1,11 @@
-"""What must hold of the matched output, whatever has died.
+"""Checks the invariants of the matched output, which must hold after any crash.
 
-each row is a publication that a client has sent, well-formed and unchanged, and of each there is one row at most
-a row names only subscriptions that may have matched, and at least one unless everything is written
-what came to a subscriber live, or was certain to match, has a row that names somebody
-if everything is written, each publication that is acknowledged and not refused has a row
-in a slot, the rows of each publisher are in its order
-what is acknowledged as stored has its row on disk by then, if it has one
+- Each row is a well-formed, unmodified publication from a client, and no publication has two rows.
+- A row lists only subscriptions that may have matched, and at least one unless all publications are written.
+- A publication that was delivered live, or was certain to match, has a row that lists a subscription.
+- If all publications are written, each one that was acknowledged and not rejected has a row.
+- Within a slot, each publisher's rows are in publication order.
+- A publication's row, if any, is on disk before the publication is acknowledged as `stored`.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ Name = tuple[str, int, int]
 
 
 def name_of(publication: Publication) -> Name:
-    """Return what names a publication for good."""
+    """Return a publication's unique id: (client id, instance, sequence number)."""
     return publication.publisher.client_id, publication.publisher.instance, publication.sequence
 
 
 def check_stored(disk: MatchedDisk, publication: Publication) -> None:
-    """Check a publication at the moment of its acknowledgement."""
+    """Check that a publication just acknowledged as `stored` has its row on disk, if it needs one."""
     if not publication.stored:
         return
     name = name_of(publication)
@@ -38,7 +38,7 @@ def check_stored(disk: MatchedDisk, publication: Publication) -> None:
 def check_output(
     disk: MatchedDisk, clients: list[Client], publications: list[Publication], now: int, *, everything: bool
 ) -> None:
-    """Check all rows, when everything is at rest. Raises Violation."""
+    """Check all rows of the matched output once the cluster is idle. Raises Violation."""
     known = {name_of(one): one for one in publications}
     sessions: dict[int, Session] = {
         client_key(one.connection_point, one.number): one for client in clients for one in client.sessions

@@ -1,4 +1,4 @@
-"""Ways to break the matched output; see `mutants.py`. No seed is known for those with `seeds=0`."""
+"""Mutants that break the matched output; see `mutants.py`. No known seed catches those with `seeds=0`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The users of a run: what each client may receive, how that changes, and that nothing else is ever written to it.
+"""Simulates users with changing receive permissions, and checks that no forbidden notification is sent.
 
-Each client id is a user with a role of its own. What a client gets in all is judged by `checker.py`, by the same
-permits. What it may publish does not change, nor at which rate; each publication gets the user's name.
+Each client id is a user with its own role. `checker.py` uses the same permission history to check complete sessions.
+Publish permissions and rate limits stay fixed, and each publication is tagged with its user's name.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     from tests.sim.world import Wire, World
 
 RECEIVES = ("all", "a <= 6", "a > 1 or b > 4", "station != 'Retiro' or a > 5", "missing b or b >= 2", "a in (2, 3, 5)")
-"""What a role may receive. Most publications pass most of them, so that much is certain to come."""
+"""Receive filters for roles. They match most publications, so that many notifications are required."""
 PUBLISHES = "a != 4 or b < 5"
-"""What a role may publish, but for the programs of `programs.py`, which expect no refusal."""
+"""The publish filter of every role, except for the SDK clients in `programs.py`, which expect no rejections."""
 RATES = (None, 50, 500)
-"""Publications a second."""
+"""Rate limits, in publications per second."""
 
 
 class Permits:
-    """Changes what clients may receive.
+    """Changes the clients' receive permissions during a run.
 
-    of:        by client id, its permits; the last one is the present one. While a user is disabled, that is None.
-    _receives: by client id, what its role receives.
+    of: The permission history by client id, newest last. The filter is None while the user is disabled.
+    _receives: The receive filter of each client id's role.
     """
 
     def __init__(self, world: World) -> None:
@@ -43,23 +43,23 @@ class Permits:
         self.of: dict[str, list[State]] = {}
         self._receives: dict[str, str] = {}
         self._document = b""
-        self._is_known = False  # the coordinator has said that it has the present document
+        self._is_known = False  # the coordinator has confirmed the current users document
         self._readers: dict[int, FrameReader] = {}
 
     @property
     def _restricted(self) -> set[str]:
-        """The users that may not publish everything."""
+        """The users whose publications must match PUBLISHES."""
         return {client.client_id for client in self._world.clients}
 
     def add(self, client_id: str) -> list[State]:
-        """Return the permits of a client; a new one gets its first."""
+        """Return a client's permission history, choosing a first permission if the client is new."""
         if client_id not in self.of:
             self._receives[client_id] = self._rng.choice(RECEIVES)
             self.of[client_id] = [State(self._receives[client_id], 0, 0)]
         return self.of[client_id]
 
     def change(self) -> None:
-        """Let one client, or several, receive something else from here on; or keep one out, or let it in again."""
+        """Change the receive permission of one or more clients, or disable or re-enable a user."""
         if self._rng.random() < 0.25:
             name = self._rng.choice(sorted(self.of))
             self._permit(name, self._receives[name] if self._is_disabled(name) else None)
@@ -79,14 +79,14 @@ class Permits:
         return self.of[name][-1].filter is None
 
     def heal(self) -> None:
-        """Let everybody in again."""
+        """Re-enable all disabled users."""
         for name in self.of:
             if self._is_disabled(name):
                 self._permit(name, self._receives[name])
         self.tell()
 
     def tell(self) -> None:
-        """Tell the coordinator who the users are."""
+        """Send the current users document to the coordinator."""
         roles = {
             name: Role(
                 set={"by": "{user}"},
@@ -102,7 +102,7 @@ class Permits:
         self.look()
 
     def publish(self, publication: Publication) -> bytes:
-        """Return a new publication's bytes as others get it; without attributes if it is to be refused."""
+        """Return a publication's bytes as subscribers will receive them; clear its attributes if it is forbidden."""
         name = publication.publisher.client_id
         if name in self._restricted and not is_true(PUBLISHES, publication):
             publication.attributes = None
@@ -111,11 +111,11 @@ class Permits:
         return msgpack.packb(publication.attributes | {"by": name})
 
     def look(self) -> None:
-        """Note what has come into force everywhere; tell the coordinator again what it may not have heard."""
+        """Record which permissions are in force cluster-wide, and resend the users document if it is unconfirmed."""
         arguments = {} if self._is_known else {"document": self._document}
         answer = self._world.assembly.request(OperatorRequest("users", msgspec.json.encode(arguments)))
         if answer is None:
-            self._is_known = False  # it has died
+            self._is_known = False  # the coordinator has crashed
             return
         assert isinstance(answer, Answer), "a request is answered otherwise"
         require(not answer.error, f"the users are refused: {answer.error}")
@@ -129,11 +129,11 @@ class Permits:
 
     @property
     def at_rest(self) -> bool:
-        """Whether everything is in force."""
+        """Whether every permission change has taken effect."""
         return all(own[-1].done != NEVER for own in self.of.values())
 
     def check_written(self, peer: Peer, wire: Wire, data: bytes) -> None:
-        """Check what a connection point writes to a client by the users that it knows. Raises Violation."""
+        """Check bytes sent to a client against the permissions its connection point knows. Raises Violation."""
         if wire.client is None:
             return
         client_id = wire.client.client_id

@@ -1,13 +1,13 @@
-"""A program that uses the SDK, in the simulator: the SDK's pure half (`client/protocol.py`), driven by the plan.
+"""A simulated application built on the SDK's protocol state machine (`client/protocol.py`).
 
-Where `client.py` reconnects, a program moves: asked to, it goes on at another connection point while what is underway
-at the former one still comes. With a durable session it may die and start again under the same name, and take up what
-it had left: each start is a `Program` of its own.
+Unlike the client in `client.py`, a program moves on request: it continues at another connection point while in-flight
+notifications still arrive from the former one. With a durable session it can crash, restart under the same client id
+and resume; each start is a new `Program`.
 
-`checker.py` judges it by the same records as a client. A `Session` lasts as long as the cluster owes it everything:
+`checker.py` checks it with the same records as a client. A `Session` lasts as long as delivery must be lossless:
 
-    durable       for ever, over connections, connection points and restarts; the few repetitions are flagged
-    not durable   until a connection is lost; a move at whose end the connection point says that all has come is no loss
+    durable       across connections, connection points and restarts; redeliveries are flagged
+    not durable   until a connection is lost, except in a move that the connection point confirms as complete
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from tests.sim.client import NEVER, Publication, Received, Session, State, requi
 
 WINDOW = 4
 ALL_HAS_COME = b"all that was underway has come"
-"""What a connection point says at the end of a move that loses nothing."""
+"""The text with which a connection point confirms that a move lost nothing."""
 FORMER_MS = 60_000
-"""As long as the SDK waits for what is underway at a former connection point."""
+"""How long the SDK waits for in-flight notifications from a former connection point."""
 
 
 class Surroundings(Protocol):
-    """What a program needs of the world."""
+    """The interface that a `Program` needs from the simulator."""
 
     rng: random.Random
     now_ms: int
@@ -60,7 +60,7 @@ class Surroundings(Protocol):
 
 @dataclass(eq=False)
 class Line:
-    """One of a program's connections, as its wire sees it."""
+    """One connection of a `Program`; forwards socket events to it."""
 
     program: Program
     connection_point: int
@@ -69,29 +69,29 @@ class Line:
 
     @property
     def client_id(self) -> str:
-        """Of the program."""
+        """The program's client id."""
         return self.program.client_id
 
     @property
     def name(self) -> str:
-        """For traces."""
+        """The connection's name in traces."""
         return f"{self.program.name} at {self.connection_point}"
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the wire."""
+        """Forward received bytes to the program."""
         self.program.receive(self, data)
 
     def lost(self) -> None:
-        """The wire is gone, whoever cut it."""
+        """Notify the program that the connection has closed."""
         self.program.lost(self)
 
 
 @dataclass(eq=False)
 class Record:
-    """What a program with a durable session keeps when it dies and starts again.
+    """The delivery history of a program with a durable session, kept across restarts.
 
-    numbers: of publications that came. done: those of them that were acknowledged. again: how many of these came once
-    more after a restart; forgiven: how many may.
+    numbers, done: The numbers of the publications that were received, and of those also acknowledged.
+    again, forgiven: How many acknowledged publications were redelivered after a restart, and how many may be.
     """
 
     numbers: set[int] = field(default_factory=set)
@@ -102,7 +102,7 @@ class Record:
 
 
 class Program:
-    """A program from its start to its end. former: the same before its restart; its durable session goes on."""
+    """One lifetime of an SDK application. After a restart, `former` is the instance whose session it resumes."""
 
     def __init__(
         self, world: Surroundings, client_id: str, *, durable: bool, restarts: int = 0, former: Program | None = None
@@ -119,28 +119,28 @@ class Program:
         self.line: Line | None = None
         self.former: Line | None = None
         self._former_until_ms = 0
-        self.addresses: list[str] = []  # where to go first
+        self.addresses: list[str] = []  # preferred addresses for the next connection
         self.permits = world.permits_of(client_id)
         self.record = Record() if former is None else former.record
         self.sessions: list[Session] = [] if former is None else former.sessions
         if former is None:
             self._begin_session({})
-        self.inboxes: dict[Inbox, int] = {}  # and how many of what lies there were looked at
+        self.inboxes: dict[Inbox, int] = {}  # inbox -> number of entries already checked
         self._inbox_of: dict[int, Inbox] = {}
-        self.taken: list[Notification] = []  # handed to the program, which has not acknowledged them
+        self.taken: list[Notification] = []  # consumed but not yet acknowledged
         self.publications: list[Publication] = []
         self._offers: dict[Offer, list[Publication]] = {}
         self._asked: dict[Request, State] = {}
-        self._restored: list[State] = []  # to be confirmed by the new connection as a whole
+        self._restored: list[State] = []  # confirmed together once the new connection has restored them
         self._turned_away = False
-        self._logged_in = False  # it was, at least once
+        self._logged_in = False  # has logged in at least once
         self.ended = False
 
     # Sessions ----------------------------------------------------------------------------------------------------
 
     @property
     def session(self) -> Session:
-        """The one that lasts."""
+        """The current session."""
         return self.sessions[-1]
 
     def _begin_session(self, histories: dict[int, list[State]]) -> None:
@@ -149,7 +149,7 @@ class Program:
         self.sessions.append(session)
 
     def _break(self) -> None:
-        """Something may be lost from here on, until the subscriptions are restored."""
+        """Record that a non-durable program may lose notifications until its subscriptions are restored."""
         if self.durable:
             return
         former = self.session
@@ -166,7 +166,7 @@ class Program:
         self._restored = [state for state in fresh.values() if id(state) not in waiting]
 
     def _see_restored(self) -> None:
-        """What was held before is held again, and nothing comes from elsewhere."""
+        """Confirm the restored subscriptions once all are active again and the former connection has closed."""
         protocol = self.protocol
         if self._restored and protocol.state == "open" and protocol.former is None and not protocol.requests.restoring:
             stamp = self._world.note(f"{self.name} has restored its subscriptions")
@@ -177,14 +177,14 @@ class Program:
     # Connections -------------------------------------------------------------------------------------------------
 
     def connect(self, line: Line) -> None:
-        """A wire stands."""
+        """Start the protocol on a newly opened connection."""
         assert self.line is None, "connected"
         self.line = line
         self.protocol.connection_made()
         self.write()
 
     def write(self) -> None:
-        """Write what the protocol has to say, on both connections."""
+        """Send the protocol's pending frames on the current and the former connection."""
         for line, frames in (
             (self.line, self.protocol.take_output()),
             (self.former, self.protocol.former.take_output() if self.protocol.former is not None else []),
@@ -194,7 +194,7 @@ class Program:
                     self._world.write(line, frame)
 
     def receive(self, line: Line, data: bytes) -> None:
-        """Take bytes of either connection."""
+        """Handle bytes received on the current or the former connection."""
         if line is self.former:
             former = self.protocol.former
             assert former is not None, "a former connection without its session"
@@ -210,7 +210,7 @@ class Program:
         self.write()
 
     def _check_wanted(self, line: Line, data: bytes) -> None:
-        """Nothing comes for a subscription that is closed; the SDK would pass it over, or hand it to a wide stream."""
+        """Check in the raw frames that no closed subscription is notified, because the SDK would hide that."""
         for body in line.reader.feed(data):
             frame = decode_server_frame(body)
             if isinstance(frame, Notify):
@@ -233,9 +233,9 @@ class Program:
                     self.protocol.former.confirm()
             case Ended(code, reason, reconnect, address):
                 self._world.note(f"{self.name} is told Bye {code}: {reason}")
-                # Connections that end and begin as the coordinator does may be heard of in the wrong order.
+                # Around a coordinator restart, session opens and closes may be reported out of order.
                 self._turned_away = code == "taken_over" and self.restarts > 0
-                # A program whose user is disabled is started again and again until it is let in.
+                # A program whose user is disabled keeps restarting until it can log in.
                 self._turned_away = self._turned_away or (code == "login" and len(self.permits) > 0)
                 require(reconnect or self._turned_away, f"{self.name}: Bye {code}: {reason}")
                 self.addresses = [address] if address else self.addresses
@@ -247,7 +247,7 @@ class Program:
                 self._arrived()
 
     def _part(self, line: Line, addresses: list[str]) -> None:
-        """Leave the connection to what is underway there, and go on at one of the addresses."""
+        """Start a move to one of `addresses`, keeping the old connection open for in-flight notifications."""
         if self.former is not None or self.protocol.state != "open":
             return
         self._world.note(f"{self.name} is asked to move to {addresses}")
@@ -258,7 +258,7 @@ class Program:
         self._world.moving(line)
 
     def lost(self, line: Line) -> None:
-        """A connection is gone."""
+        """Handle the loss of the current or the former connection."""
         if self.ended:
             return
         if line is self.former:
@@ -282,12 +282,12 @@ class Program:
                 self._break()
 
     def tick(self) -> None:
-        """Give up waiting for what is underway at a former connection point, when its time is over."""
+        """Close the former connection if the wait for its in-flight notifications has timed out."""
         if self.former is not None and self._world.now_ms >= self._former_until_ms:
             self._world.part(self.former)
 
     def die(self) -> None:
-        """The program is no more; nobody tells the cluster."""
+        """Crash the program without sending Goodbye."""
         stamp = self._world.note(f"{self.name} dies")
         self.ended = True
         if not self.durable:
@@ -298,13 +298,13 @@ class Program:
         self.line = self.former = None
         self.record.forgiven += WINDOW
 
-    # What it does ------------------------------------------------------------------------------------------------
+    # Actions
 
     def publish(self, publications: list[Publication]) -> None:
-        """Offer publications; they are sent as credit allows, and again where they may be lost."""
+        """Queue publications. The SDK sends them as credit allows, and retransmits any that may have been lost."""
         stamp = self._world.note(f"{self.name} publishes {[f'#{one.number}' for one in publications]}")
         for one in publications:
-            one.sent, one.sent_ms, one.transmissions = stamp, self._world.now_ms, 2  # it is not seen from here
+            one.sent, one.sent_ms, one.transmissions = stamp, self._world.now_ms, 2  # assume a retransmission
         self.publications += publications
         offer = Offer([one.packed for one in publications], ACKNOWLEDGE_MATCHED)
         self._offers[offer] = publications
@@ -329,7 +329,7 @@ class Program:
         self._ask(request, text)
 
     def unsubscribe(self, number: int) -> None:
-        """Close a subscription, whatever of it is underway, lies in its inbox, or was handed out."""
+        """Close a subscription, even if it has notifications in flight, queued or unacknowledged."""
         request = self.protocol.requests.close(number)
         inbox = self._inbox_of.pop(number)
         del self.inboxes[inbox]
@@ -353,7 +353,7 @@ class Program:
         state.done = stamp
 
     def _take_up(self) -> None:
-        """Go on with the subscriptions of before the restart; what was asked last then may hold or not."""
+        """Resume the subscriptions from before a restart. Requests pending at the crash may or may not have applied."""
         if not self.durable or self._logged_in:
             return
         stamp = self._world.note(f"{self.name} takes up {sorted(self.protocol.left_behind)}")
@@ -372,10 +372,10 @@ class Program:
             self.protocol.take_up([number], inbox)
         self._arrived()
 
-    # What it is given --------------------------------------------------------------------------------------------
+    # Notifications
 
     def _arrived(self) -> None:
-        """Look at what lies in the inboxes since the last time."""
+        """Check and record the notifications added to the inboxes since the last call."""
         fresh: dict[int, Notification] = {}
         for inbox, looked_at in self.inboxes.items():
             fresh |= {id(one): one for one in islice(inbox.queue, looked_at, None)}
@@ -402,7 +402,7 @@ class Program:
         self.session.received[number] = Received(stamp, publication, one.subscription_ids)
 
     def take(self) -> None:
-        """Take a notification from some stream; be done with it at once, or later."""
+        """Consume a notification from a random inbox, and acknowledge it now or later."""
         filled = [inbox for inbox in self.inboxes if inbox.queue]
         if filled:
             inbox = self._world.rng.choice(filled)
@@ -416,7 +416,7 @@ class Program:
             self.write()
 
     def acknowledge(self, *, everything: bool = False) -> None:
-        """Be done with one of those that were handed out, in any order, or have it again."""
+        """Acknowledge consumed notifications in random order, or request their redelivery."""
         positions, rng = self.protocol.delivery.positions, self._world.rng
         while self.taken and positions is not None:
             one = self.taken.pop(rng.randrange(len(self.taken)))
@@ -434,10 +434,10 @@ class Program:
     def _done(self, one: Notification) -> None:
         self.record.done.add(self._world.resolve(one.publisher, one.payload).number)
 
-    # The end -----------------------------------------------------------------------------------------------------
+    # Shutdown
 
     def settle(self) -> bool:
-        """Take everything and be done with it; return whether nothing is left to do."""
+        """Consume and acknowledge all notifications; return whether the program is idle."""
         while any(inbox.queue for inbox in self.inboxes):
             self.take()
         self.acknowledge(everything=True)
@@ -451,7 +451,7 @@ class Program:
         )
 
     def leave(self) -> None:
-        """Say goodbye; a durable session ends."""
+        """Send Goodbye and end the session, even a durable one."""
         self._world.note(f"{self.name} says goodbye")
         self.protocol.leave(end_session=True)
         self.write()

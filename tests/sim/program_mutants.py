@@ -1,6 +1,6 @@
-"""Ways to fail clients that move, and durable sessions, and to keep what nobody needs; see `mutants.py`.
+"""Mutants that break client moves and durable sessions, or leak state; see `mutants.py`.
 
-No seed is known for those with `seeds=0`; `mutants.csv` names the tests that hold the rules they break.
+No known seed catches those with `seeds=0`; `mutants.csv` names the tests that cover them.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def promised_before_stored(replace: Replace) -> None:
     replace(RunTokens, "hold_until_stored", lambda *_: None)
 
 
-# Their homes --------------------------------------------------------------------------------------------------------
+# Home connection points
 
 
 @mutant("both homes of a session that moves deliver what both have taken", seeds=10, scenario="moves")
@@ -178,7 +178,7 @@ def confirmed_in_any_order(replace: Replace) -> None:
     replace(Changes, "answered", answered)
 
 
-# What is kept -------------------------------------------------------------------------------------------------------
+# Leaks
 
 
 @mutant("names of clients that are gone are kept", seeds=5, scenario="output_still")

@@ -1,4 +1,4 @@
-"""The programs of a run (`program.py`): what they do, and what must hold of them."""
+"""Drives the simulated SDK applications (`program.py`) in a run, and checks what they received."""
 
 from __future__ import annotations
 
@@ -18,49 +18,49 @@ if TYPE_CHECKING:
     from tests.sim.world import World
 
 LATE_MS = 1500
-"""Long enough for a view change to go on without what comes so late."""
+"""A message delay long enough for a view change to proceed without the delayed messages."""
 
 
 class Programs:
-    """The programs of a world. all: also those before a restart; present: those that run."""
+    """Manages a run's SDK applications. `all` also includes the instances that have crashed."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.rng: random.Random = world.rng
         self.all: list[Program] = []
-        self._late: list[tuple[int, tuple[Peer, Peer]]] = []  # lanes that are stopped, and until when
+        self._late: list[tuple[int, tuple[Peer, Peer]]] = []  # paused lanes, with their resume times
         kind = Walker if world.plan.walking else Program
         for number in range(world.plan.programs):
             self.all.append(kind(self, f"program-{number}", durable=number % 2 == 0))
 
     @property
     def present(self) -> list[Program]:
-        """Those that run."""
+        """The programs that are running."""
         return [one for one in self.all if not one.ended]
 
     @property
     def subscriptions(self) -> int:
-        """How many they hold, at rest."""
+        """The total number of open subscriptions in the running programs."""
         return sum(one.protocol.requests.open_count for one in self.present)
 
     @property
     def unacknowledged(self) -> int:
-        """Publications that are offered and not acknowledged; those of programs that have died may come as well."""
+        """The number of unacknowledged publications, including those of crashed programs, which may still arrive."""
         return sum(publication.acknowledged == NEVER for one in self.all for publication in one.publications)
 
-    # What a program needs of the world ---------------------------------------------------------------------------
+    # The Surroundings interface
 
     @property
     def now_ms(self) -> int:
-        """The clock."""
+        """The simulated time."""
         return self._world.now_ms
 
     def note(self, text: str) -> int:
-        """Write a line of the trace; return its stamp."""
+        """Append a line to the trace and return its stamp."""
         return self._world.note(text)
 
     def write(self, line: Line, data: bytes) -> None:
-        """Put bytes on a connection."""
+        """Send bytes on a program's connection, if it is still open."""
         wire = self._world.wire_of(line)
         if wire is not None:
             self._world.write(wire, data)
@@ -72,11 +72,11 @@ class Programs:
             self._world.hang_up(wire)
 
     def published(self, publication: Publication) -> None:
-        """It is acknowledged."""
+        """Check the invariants for a publication that has just been acknowledged."""
         self._world.acknowledged(publication)
 
     def moving(self, line: Line) -> None:
-        """A program leaves this connection; what is underway there comes late, now and then."""
+        """Randomly delay the messages in flight to a connection that its program is moving away from."""
         assembly = self._world.assembly
         if self.rng.random() < 0.3:
             return
@@ -94,13 +94,13 @@ class Programs:
         return self._world.resolve(publisher, packed)
 
     def permits_of(self, client_id: str) -> list[State]:
-        """Return what this program may receive, by and by."""
+        """Return the history of the program's receive permissions."""
         return self._world.permits_of(client_id)
 
-    # What they do ------------------------------------------------------------------------------------------------
+    # Actions
 
     def act(self) -> None:
-        """Let one of them do something, or let something happen to it."""
+        """Perform a random action or fault on a random program."""
         rng, trouble = self.rng, self._world.plan.trouble
         one = rng.choice(self.present)
         if one.line is None and rng.random() < 0.7:
@@ -111,7 +111,7 @@ class Programs:
             rng.choices(walks, [4, 4, 4, 0.4 * trouble, 0.2 * trouble])[0](one)
             return
         if one.protocol.state == "open" and not one.protocol.requests.open_count:
-            one.subscribe(FILTERS[0])  # who hears of nothing can lose nothing
+            one.subscribe(FILTERS[0])  # without a subscription, no loss could be detected
             return
         actions = [
             (4, self._publish),
@@ -147,7 +147,7 @@ class Programs:
             one.unsubscribe(self.rng.choice(open_))
 
     def _connect(self, one: Program) -> None:
-        """Connect to where it was told to, or to any connection point."""
+        """Connect a program to an address it was redirected to, or else to any connection point."""
         assembly = self._world.assembly
         serving = [peer for peer in assembly.connection_points() if peer in assembly.serving]
         if one.line is not None or not serving:
@@ -168,36 +168,36 @@ class Programs:
             self.part(self.rng.choice(lines))
 
     def restart(self, one: Program) -> None:
-        """The program dies, and is started again."""
+        """Crash a program and start a new instance of it."""
         one.die()
         former = one if one.durable else None
         self.all.append(type(one)(self, one.client_id, durable=one.durable, restarts=one.restarts + 1, former=former))
 
     def tick(self) -> None:
-        """Time has passed."""
+        """Resume the lanes whose delay has expired, and run the programs' timers."""
         while self._late and self._late[0][0] <= self.now_ms:
             self._world.release(*self._late.pop(0)[1])
         for one in self.present:
             one.tick()
 
-    # The end -----------------------------------------------------------------------------------------------------
+    # Shutdown
 
     def settle(self) -> bool:
-        """Connect all of them and let them take what has come; return whether nothing is left to do."""
+        """Gradually reconnect the programs and consume their notifications; return whether all are idle."""
         done = True
         for one in self.present:
-            if one.line is None and self.rng.random() < 0.05:  # what is underway comes first, as a rule
+            if one.line is None and self.rng.random() < 0.05:  # usually let in-flight messages arrive first
                 self._connect(one)
             done = one.settle() and done
         return done
 
     def leave(self) -> None:
-        """They say goodbye."""
+        """Close every program's session."""
         for one in self.present:
             one.leave()
 
     def check_rest(self, now: int) -> None:
-        """Each has got what it was promised. Raises Violation."""
+        """Check the delivery guarantees for each program. Raises Violation."""
         world = self._world
         deaths = world.scaling.deaths
         for one in self.all:

@@ -1,8 +1,8 @@
-"""Ways to break the recovery from a death; see `mutants.py`.
+"""Mutants that break crash recovery; see `mutants.py`.
 
-Each takes away one rule of `cluster/messages/recovery.py`: what is held until it is acknowledged, what is void, what
-is sent again and when, what is known to be a double, and what the coordinator remembers of it. No seed is known for
-those with `seeds=0`; `mutants.csv` names the unit tests that hold the rules they break.
+Each removes one rule of `cluster/messages/recovery.py`: retaining data until it is acknowledged, discarding stale
+messages, retransmitting, deduplicating, or tracking the recovery in the coordinator. No known seed catches those with
+`seeds=0`; `mutants.csv` names the unit tests that cover them.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from cluster.view import View
 from cluster.wire.sequences import Watermarks
 from tests.sim.mutants import Replace, mutant
 
-# What is held -----------------------------------------------------------------------------------------------------
+# Retention until acknowledgement
 
 
 @mutant("after a recovery the exit point acknowledges on release", seeds=40, scenario="crash")
@@ -158,7 +158,7 @@ def requests_not_waited(replace: Replace) -> None:
     replace(ClientRequests, "__init__", init)
 
 
-# What is void -----------------------------------------------------------------------------------------------------
+# Stale messages
 
 
 @mutant("an access point takes what was sent to it before the recovery", seeds=100, scenario="crash")
@@ -256,7 +256,7 @@ def change_numbers_again(replace: Replace) -> None:
     replace(ConnectionPoint, "__init__", init)
 
 
-# Doubles ----------------------------------------------------------------------------------------------------------
+# Duplicates
 
 
 @mutant("a connection point forgets in a recovery what it has delivered", seeds=40, scenario="crash_all")

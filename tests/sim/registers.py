@@ -1,8 +1,8 @@
-"""What must hold of replacing keys: under each there is one valid publication, and it is the latest.
+"""Checks replacing keys: each key has at most one valid publication, and it is the latest.
 
-Everything that was done under a key is a `Write`: a publication, or a withdrawal. It took effect at some moment between
-its first transmission and its answer. So of two writes the later one is known if one was answered before the other was
-sent, or if both are of one client. A write is *replaced* at some time if a later one was answered before that.
+A `Write` is a publication or withdrawal under a key. It takes effect between its first transmission and its reply. Two
+writes are therefore ordered if one was answered before the other was sent, or if the same client made both. A write
+counts as *replaced* once a later write has been answered.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ KEYS = ("roof", "gate", "28")
 
 @dataclass(eq=False)
 class Write:
-    """sent, done: stamps, or NEVER. client, place: who did it, and in which order it did so."""
+    """A publication or withdrawal under a key, with its request and reply stamps and its order within its client."""
 
     key: str
     sent: int
@@ -31,7 +31,7 @@ class Write:
 
 
 def writes(publications: list[Publication], clients: list[Client]) -> dict[str, list[Write]]:
-    """Return what was done under each key."""
+    """Return all publications and withdrawals, grouped by replacing key."""
     found: dict[str, list[Write]] = {}
     for one in publications:
         if one.key and one.sent != NEVER and one.attributes is not None:
@@ -44,7 +44,7 @@ def writes(publications: list[Publication], clients: list[Client]) -> dict[str, 
 
 
 def _follows(later: Write, earlier: Write) -> bool:
-    """Tell whether it is known that this write took effect behind the other."""
+    """Return whether `later` is known to have taken effect after `earlier`."""
     if later.client is earlier.client and later.place and earlier.place:
         return later.place > earlier.place
     return NEVER < earlier.done < later.sent
@@ -55,9 +55,9 @@ def _replaced(write: Write, others: list[Write], before: int) -> bool:
 
 
 def check_served(session: Session, publications: list[Publication], clients: list[Client]) -> None:
-    """Check that new subscriptions were given nothing that had been replaced, nor an older one after a newer one.
+    """Check that new subscriptions received no replaced publication, and no older one after a newer one.
 
-    Raises: Violation.
+    Raises Violation.
     """
     found = writes(publications, clients)
     for number, served in session.served.items():
@@ -78,7 +78,7 @@ def check_served(session: Session, publications: list[Publication], clients: lis
 
 
 def may_be_replaced(one: Publication, found: dict[str, list[Write]], before: int) -> bool:
-    """Tell whether something may have taken effect under the publication's key, behind it, before that stamp."""
+    """Return whether another write may have replaced the publication before the stamp `before`."""
     return any(
         write.publication is not one
         and write.sent < before
@@ -89,8 +89,7 @@ def may_be_replaced(one: Publication, found: dict[str, list[Write]], before: int
 
 
 def check_rest(world: World) -> None:
-    """Check, when everything is delivered, that all connection points together have one winner a key. Raises
-    Violation."""
+    """Check that the idle cluster holds at most one valid publication per key. Raises Violation."""
     found = writes(world.publications, world.clients)
     held: dict[str, set[int]] = {}
     for peer in world.assembly.connection_points():

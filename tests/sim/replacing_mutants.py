@@ -1,6 +1,6 @@
-"""Ways to have two winners under a replacing key, or the wrong one; see `mutants.py`.
+"""Mutants that leave two valid publications under a replacing key, or the wrong one; see `mutants.py`.
 
-Each takes away one rule of `cluster/connection_point/valid/replacing.py`, or of those who follow it.
+Each removes one rule of `cluster/connection_point/valid/replacing.py` or of its callers.
 """
 
 from __future__ import annotations

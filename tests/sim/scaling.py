@@ -1,11 +1,11 @@
-"""Changes of the cluster during a run, and what must hold when they are over.
+"""Injects scaling requests and crashes into a run, and checks the cluster afterwards.
 
-An operator asks for other sizes and for replacements, one after the other or before the last one is done, with either
-strategy, and may abort. Processes start slowly or not at all; new ones die; time-outs and leases end too early; the
-coordinator dies at any point, also in the middle of a list of instructions, and goes on from its disk.
+A simulated operator resizes layers and replaces slices with either strategy, may overlap requests, and may abort.
+Processes start slowly, fail to start or crash, and timeouts and leases expire early. The coordinator may crash at any
+point, even partway through a list of instructions, and recovers from its disk.
 
-Afterwards every role serves the same view, every subscription is at its holders and nowhere else, nothing is left of
-a view that was given up, and a change that nothing disturbed has moved the fewest key groups.
+Afterwards, every role must serve the same view, each subscription must be only at its owners, no state from an
+abandoned view may remain, and an undisturbed change must have moved the minimum number of key groups.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ COUNTERS_OF_THE_STOPPED = frozenset(
 
 
 class Scaling:
-    """Changes the cluster of a world. stopped: sums of the counters of roles that have ended, by layer."""
+    """Scales and crashes the simulated cluster. `stopped` sums the counters of stopped roles by (layer, name)."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -71,9 +71,9 @@ class Scaling:
         self.starting: list[tuple[Peer, int]] = []
         self.stopped: dict[tuple[str, str], int] = {}
         self.restarts = 0
-        self.troubled: set[int] = set()  # operations that did not simply go from rest to their end
+        self.troubled: set[int] = set()  # operations disturbed by a fault or another request
         self.deaths = 0
-        self.news: list[tuple[Peer, int]] = []  # deaths that the coordinator will be told of
+        self.news: list[tuple[Peer, int]] = []  # crashes not yet reported to the coordinator
         self._crash_armed = False
         world.assembly.starter = self._start
         world.assembly.stopper = self._stop
@@ -86,7 +86,7 @@ class Scaling:
         self.starting.append((peer, incarnation))
 
     def started(self, place: int) -> None:
-        """A process is up, or will not be."""
+        """Complete the pending process start at index `place`, or randomly make it fail."""
         peer, incarnation = self.starting.pop(place)
         if self._rng.random() < 0.15 * self._world.plan.trouble and not self._world.healing:
             self._world.note(f"{peer} could not be started")
@@ -105,7 +105,7 @@ class Scaling:
         # A failover has taken the matcher out of the view by now.
         is_failed_over = recovery is not None and recovery.replaced.get(peer) == incarnation
         if is_failed_over or (member is not None and member.incarnation == incarnation):
-            self.deaths += 1  # held for dead, wrongly
+            self.deaths += 1  # wrongly declared dead
             self._trouble()
         self._world.note(f"{peer} is stopped")
         self._count(peer)
@@ -117,10 +117,10 @@ class Scaling:
             if name in COUNTERS_OF_THE_STOPPED:
                 self.stopped[peer.layer, name] = self.stopped.get((peer.layer, name), 0) + value
 
-    # What is done to it ------------------------------------------------------------------------------------------
+    # Operator requests and faults
 
     def scale(self) -> None:
-        """Ask for another size of one or more layers, or for a slice to be replaced."""
+        """Request a new size for one or more layers, or the replacement of a slice."""
         rng = self._rng
         arguments: dict[str, object] = {"strategy": rng.choice(("waves", "waves", "all_at_once"))}
         view = self._world.assembly.coordinator._shared.view
@@ -139,13 +139,13 @@ class Scaling:
         self._request("scale", arguments)
 
     def _trouble(self) -> None:
-        """Note that the change under way was disturbed: it may move more key groups than it must."""
+        """Mark the current operation as disturbed, which allows it to move more key groups than the minimum."""
         operation = self._world.assembly.coordinator._operations.present
         if operation is not None:
             self.troubled.add(operation.number)
 
     def abort(self) -> None:
-        """Ask for the change under way to be aborted."""
+        """Request that the current operation be aborted."""
         self._request("abort", {})
 
     def _request(self, command: str, arguments: dict[str, object]) -> None:
@@ -153,7 +153,7 @@ class Scaling:
         before = assembly.coordinator._operations.present
         if before is not None and before.state == "running":
             self._trouble()
-            self.troubled.add(before.number + 1)  # the one that goes on from there
+            self.troubled.add(before.number + 1)  # the operation that follows it
         self._world.note(f"asked: {command} {arguments}")
         answer = assembly.request(OperatorRequest(command, msgspec.json.encode(arguments)))
         if answer is None:
@@ -164,7 +164,7 @@ class Scaling:
             self._world.note(f"refused: {answer.error}")
 
     def crash_coordinator(self) -> None:
-        """Its process dies, now or in the middle of what it does next, and comes again."""
+        """Crash and restart the coordinator, either now or partway through its next instructions."""
         if self._world.assembly.coordinator.state is not State.SERVING:
             return
         self._trouble()
@@ -180,7 +180,7 @@ class Scaling:
         self._world.assembly.restart_coordinator()
 
     def _instruct(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:
-        """Let an armed crash cut off what the coordinator was about to do."""
+        """Truncate a role's list of instructions if a crash is due partway through it."""
         if peer.layer == EXIT_POINT and any(isinstance(one, AppendOutput) for one in instructions):
             return self._cut_off(peer, instructions)
         if peer != COORDINATOR_PEER or not self._crash_armed or len(instructions) < 2:
@@ -192,7 +192,7 @@ class Scaling:
         return instructions[:kept]
 
     def _cut_off(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:
-        """Let an exit point die now and then between what it writes and what it sends."""
+        """Occasionally crash an exit point between writing its output and sending its messages."""
         world = self._world
         if world.healing or self._rng.random() > 0.01 * world.plan.deaths * world.plan.trouble:
             return instructions
@@ -213,7 +213,7 @@ class Scaling:
             self._world.role_stopped(peer)
 
     def crash_newcomer(self) -> None:
-        """A process that is in no view yet dies."""
+        """Crash a process that has started but is not yet part of a view."""
         assembly = self._world.assembly
         view = assembly.coordinator._shared.view
         leaving = {member.peer for member in assembly.coordinator._shared.stored.leaving}
@@ -231,7 +231,7 @@ class Scaling:
         self._world.role_stopped(peer)
 
     def crash_member(self, chosen: Peer | None = None) -> None:
-        """A role of the present view dies, any or the chosen one; the coordinator is told, or finds out by itself."""
+        """Crash `chosen` or a random role in the view. The coordinator is notified or detects it by timeout."""
         assembly = self._world.assembly
         coordinator = assembly.coordinator
         transition = coordinator._shared.transition
@@ -259,15 +259,15 @@ class Scaling:
         self._world.role_stopped(peer)
 
     def told(self, place: int) -> None:
-        """The coordinator hears of a death."""
+        """Report the pending crash at index `place` to the coordinator."""
         peer, incarnation = self.news.pop(place)
         self._world.note(f"the coordinator is told that {peer} has died")
         self._world.assembly.feed(COORDINATOR_PEER, Died(peer, incarnation, "killed"))
 
-    # What must hold ----------------------------------------------------------------------------------------------
+    # Invariants
 
     def check_bounds(self) -> None:
-        """Between matchers no more is on its way than the window allows, changes that were sent on aside."""
+        """Check that transfers between matchers stay within their window, not counting forwarded changes."""
         for peer, role in self._world.assembly.roles.items():
             machine = role.machine
             if isinstance(machine, Matcher) and machine._transfer is not None:
@@ -280,7 +280,7 @@ class Scaling:
 
     @property
     def at_rest(self) -> bool:
-        """Whether the cluster has the sizes that it was asked for, and no change is under way."""
+        """Whether the cluster has reached the requested sizes and no operation is in progress."""
         coordinator = self._world.assembly.coordinator
         operation = coordinator._operations.present
         return (
@@ -304,7 +304,7 @@ class Scaling:
         )
 
     def check_rest(self) -> None:
-        """Every role serves the one view, and every subscription is where it belongs and nowhere else."""
+        """Check that all roles serve the same view and that each subscription is only at its owners."""
         assembly = self._world.assembly
         coordinator = assembly.coordinator
         view = coordinator._shared.view
@@ -329,7 +329,7 @@ class Scaling:
         self._check_history()
 
     def _check_grid(self, view: View, copies: int) -> None:
-        """The copies that were asked for are there, share no matcher, and are partitioned evenly and alike."""
+        """Check that the requested matcher copies exist, share no matcher, and have the same even partitioning."""
         require(len(view.copies) == len(view.serving) == copies, f"{len(view.serving)} of {copies} copies serve")
         require(sum(len(copy.matchers) for copy in view.copies) == len(view.matchers), "a matcher owns nothing")
         for copy in view.copies:
@@ -337,7 +337,7 @@ class Scaling:
         require(set(group_holders(view)) == set(map(tuple, map(sorted, view.partitions))), "the copies are not alike")
 
     def check_copies(self, wanted: int) -> None:
-        """Each copy holds so many subscriptions, and all copies hold the same."""
+        """Check that all matcher copies hold the same subscriptions, `wanted` in number."""
         view = self._world.assembly.coordinator._shared.in_force
         held = [
             {

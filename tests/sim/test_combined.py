@@ -1,4 +1,4 @@
-"""Features in combination keep safety and liveness (`combined/`), and the simulation finds each of its mutants."""
+"""Checks safety and liveness with features combined (`combined/`), and that each mutant there is caught."""
 
 from __future__ import annotations
 

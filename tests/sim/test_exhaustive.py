@@ -1,6 +1,6 @@
-"""The exhaustive search: a beginning of every scope, and that it sees mistakes.
+"""Runs a short exhaustive search of every scope, and checks that the search catches mutants.
 
-The command goes further; how far is in its output.
+`python -m tests.sim.exhaustive` searches further.
 """
 
 import pytest
@@ -17,7 +17,7 @@ CATCHES = {
     "swap-on-the-first-marker": ("small-unsubscribe", 1_000),
     "release-by-completion": ("small-order", 15_000),
 }
-"""A mutant -> the scope in which it is caught, and within how many executions."""
+"""For each mutant, the scope that catches it and the number of executions allowed."""
 
 
 @pytest.mark.parametrize("scope", SCOPES)

@@ -1,4 +1,4 @@
-"""The simulator's batches are small. Here they take the paths of large ones, through crashes and view changes."""
+"""Forces the simulator's small batches through the large-batch code paths, with crashes and view changes."""
 
 import pytest
 

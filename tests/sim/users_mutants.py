@@ -1,5 +1,4 @@
-"""Ways to show a client what its user may not receive, or to lose what it may, while permissions change; see
-`mutants.py`."""
+"""Mutants that leak forbidden notifications or lose permitted ones when permissions change; see `mutants.py`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Ways to lose what is valid in a crash of its connection point, or to bring back what is not; see `mutants.py`.
+"""Mutants that lose valid publications in a connection point crash, or revive invalid ones; see `mutants.py`.
 
-Each takes away one rule of `cluster/connection_point/valid/valid.py`: what is written, what is taken up, and what waits
-until it is written.
-No seed is known for those with `seeds=0`; `unit/connection_point/test_valid_disk.py` holds the rules they break.
+Each removes one rule of `cluster/connection_point/valid/valid.py` about persisting, restoring or waiting for the disk.
+No known seed catches those with `seeds=0`; `unit/connection_point/test_valid_disk.py` covers them.
 """
 
 from __future__ import annotations

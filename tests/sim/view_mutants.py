@@ -1,7 +1,7 @@
-"""Ways to break the protocol of a view change; see `mutants.py`.
+"""Mutants that break the view-change protocol; see `mutants.py`.
 
-The list is that of Kittiwake's plan of proof: what the E-SilboPS paper's text allows when it is taken literally, what
-each rule of the protocol is for, and what the coordinator's log is for.
+They cover the bugs that a literal reading of the E-SilboPS paper allows, the removal of each protocol rule, and faults
+in the coordinator's log.
 """
 
 from __future__ import annotations
@@ -392,7 +392,7 @@ def handed_over_too_early(replace: Replace) -> None:
     replace(Handover, "arrived", arrived)
 
 
-# Since connection points know what comes late, only a refusal that is told late shows it: 2 of 520 seeds.
+# Connection points handle late deliveries, so only a late rejection exposes this: 2 of 520 seeds.
 @mutant(
     "an exit point hands over before the connection points have taken what it sent", seeds=0, scenario="exit_points"
 )

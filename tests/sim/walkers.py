@@ -1,11 +1,11 @@
-"""Programs whose filters have `$names` and that keep changing their context, and what must hold of what they get.
+"""Simulated programs that keep changing the context (the values of the `$names` in their filters), and their checks.
 
-    one context   the subscriptions that get a publication are exactly those that match it under a single context, one
-                  that may have been in force while it was underway. The first two filters divide all publications
-                  between them, so a mixture of two contexts shows as a publication that both get, or neither
-    valid         at rest, the third subscription has had everything that is valid and matches it, and nothing twice
+    one context   a publication reaches exactly the subscriptions that match under one context that may have applied
+                  while it was in flight. The first two filters are complementary, so mixing two contexts makes a
+                  publication reach both or neither
+    valid         once idle, the third subscription has received every matching valid publication exactly once
 
-The oracle writes the values into the text of each filter, and shares no code with templates.
+The oracle substitutes the values into the filter text and shares no code with the product's templates.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from tests.sim.client import NEVER, Publication, Session, require
 from tests.sim.program import Program
 
 FILTERS = ("a > $limit", "not a > $limit", "near(a, b, $place, 4, 300000)")
-"""By number. With `a` as latitude, a step of one degree stays within the slack."""
+"""Filters by subscription number. `a` serves as latitude; a step of one degree stays within the slack."""
 VALID = 2
 
 
 @dataclass
 class AskedContext:
-    """All values of a context; when it was asked for, and when that was confirmed."""
+    """A requested context: its values, and the stamps of the request and its confirmation."""
 
     values: dict[str, Any]
     sent: int
@@ -42,7 +42,7 @@ class AskedContext:
 
 
 class Walker(Program):
-    """given: numbers of the publications that came as valid ones. repeated: those of them that had come before."""
+    """A program that changes its context. `given` records its valid publications, and `repeated` any duplicates."""
 
     def __init__(self, *arguments: Any, former: Any = None, **options: Any) -> None:
         super().__init__(*arguments, former=former, **options)
@@ -52,7 +52,7 @@ class Walker(Program):
         self._changes: dict[Request, AskedContext] = {}
 
     def walk(self) -> None:
-        """Open the subscriptions that are missing, and ask for another context."""
+        """Open any missing subscriptions and request a new context."""
         rng, requests = self._world.rng, self.protocol.requests
         if self.protocol.welcome is None:
             return
@@ -93,11 +93,11 @@ class Walker(Program):
         return publication.number in self.given or any(one is not None and VALID in one.numbers for one in live)
 
     def settle(self) -> bool:
-        """Take everything; return whether nothing is left to do."""
+        """Consume all notifications; return whether the program is idle and no context change is pending."""
         return super().settle() and not self._changes
 
     def check(self, publications: list[Publication], *, is_calm: bool) -> None:
-        """Raise Violation for a broken promise. is_calm: no connection point has died or left."""
+        """Raise Violation if a guarantee was broken. `is_calm` means that the run had no scaling or recovery."""
         require(not self.repeated or (self.durable and not is_calm), f"{self.name} was given {self.repeated} again")
         last = AskedContext(self.protocol.requests.context, 0)
         for one in publications:
@@ -106,13 +106,13 @@ class Walker(Program):
             for session in self.sessions:
                 self._check_live(session, one)
             is_valid = one.valid_for_ms == UNTIL_UNPUBLISHED and one.withdrawal == NEVER != one.acknowledged
-            # One that its connection point lost unacknowledged cannot be found until its publisher has sent it again.
+            # A publication lost in a crash before its acknowledgement is unavailable until it is retransmitted.
             is_valid = is_valid and (is_calm or one.transmissions == 1)
             if is_valid and self.protocol.requests.knows(VALID) and not self.ended and self._is_permitted(one):
                 require(self._has_had(one) or VALID not in last.matching(one), f"{self.name} lacks valid #{one.number}")
 
     def _is_permitted(self, one: Publication) -> bool:
-        """Tell whether every permission that its user ever had lets a publication through."""
+        """Return whether every receive permission that the user has had allows the publication."""
         return all(_permits(permit.filter, one) for permit in self.permits)
 
     def _check_live(self, session: Session, one: Publication) -> None:
