@@ -22,7 +22,7 @@ EXPECTED_ENDS = (
 
 
 class Connection(asyncio.Protocol):
-    """One connection of a client. unanswered: what was published with QoS 0; will: a message, or None."""
+    """One MQTT connection, with its will (or None) and the messages it published with QoS 0 (`unanswered`)."""
 
     def __init__(self, client):
         self._client, self._reader = client, PacketReader(1 << 20, version=client.version)
@@ -188,19 +188,19 @@ class Device(MqttClient):
             self.run.ledger.answered(message, self._outcome(message, packet.reason))
 
     def _outcome(self, message, reason):
-        if self.version < 5:  # which has no way to refuse
+        if self.version < 5:  # MQTT 3.1.1 cannot reject a publication
             return "accepted" if self.run.ledger.is_allowed(message) else None
         return {Reason.SUCCESS: "accepted", Reason.QUOTA_EXCEEDED: "not retained"}.get(reason, "refused")
 
     async def _leave(self, connection):
-        """Close the connection, and wait until the broker has worked through what was sent on it."""
+        """Close the connection, and wait until the broker has processed everything sent on it."""
         if not connection.is_over and self.run.rng.random() < 0.5:
             connection.said_goodbye = True
             connection.send(packets.DisconnectPacket())
         self.run.note(f"{self.name} leaves{' with DISCONNECT' * connection.said_goodbye}")
         connection.socket.close()
         await self.run.until(lambda: not self.run.knows(connection.socket))
-        await asyncio.sleep(0.2)  # for the way to the home of a persistent session
+        await asyncio.sleep(0.2)  # time to reach a persistent session's home connection point
         if connection.socket.was_lost or not self.run.was_calm(self.login, connection.began):
             return
         # Nothing is kept for a closed connection but its will.
@@ -250,5 +250,5 @@ class Subscriber(MqttClient):
             return []
         ledger = self.run.ledger
         numbers = ledger.missing(self.name, self.login, self.run.owed_since(self.login))
-        # With QoS 0, what is written to a connection as it ends is not sent again.
+        # With QoS 0, messages in flight when a connection closes are not redelivered.
         return [number for number in numbers if ledger.messages[number].qos or len(self.connections) == 1]

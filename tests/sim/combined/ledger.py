@@ -19,7 +19,7 @@ from tests.sim.combined.messages import ROOT, number_in
 
 @dataclass(frozen=True)
 class Delivery:
-    """What a subscriber got. None for what its protocol does not show."""
+    """A message as a subscriber received it. Fields that its protocol does not carry are None."""
 
     topic: str
     payload: bytes | None
@@ -28,7 +28,7 @@ class Delivery:
 
 
 class Ledger:
-    """All messages of a run, and who got them how often."""
+    """Records all messages of a run and their deliveries to each subscriber."""
 
     def __init__(self, history, note):
         self.history, self._note = history, note
@@ -97,7 +97,7 @@ class Ledger:
 
 
 def _agrees(delivery, message, rights, attributes):
-    """Return whether a delivery is what a role makes of a message. attributes: of the message under that role."""
+    """Return whether a delivery is consistent with the message, given the publisher's role and its `attributes`."""
     required = rights.required(message.login.user)
     stated = [*(delivery.properties or ()), *(delivery.attributes or {}).items(), *_members(delivery.payload)]
     if delivery.topic != attributes["topic"] or any(required[name] != one for name, one in stated if name in required):

@@ -1,4 +1,4 @@
-"""What publishers send. Each message has a number, which stands in its payload as `m17m`."""
+"""Generates the publishers' messages. Each embeds its number in the payload, such as `m17m` for 17."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ OTHER = "mallory"
 
 @dataclass(eq=False)
 class Message:
-    """attributes: as the broker should read them, before `set`. payload: None for a publication of the SDK.
+    """A published message and its outcome: `accepted`, `refused`, `not retained`, or None while unknown.
 
-    is_honest: it gives no attribute two values, so a role that allows its attributes must accept it.
-    sent:      when it was first sent. outcome: `accepted`, `refused`, `not retained`; None while unknown.
+    `attributes` are those before the role's `set`, and `payload` is None for an SDK publication. `is_honest` means that
+    no attribute has conflicting values, so a role that allows the attributes must accept the message.
     """
 
     number: int
@@ -43,7 +43,7 @@ def number_in(text: bytes) -> int:
 
 
 def reading(rng, number, user):
-    """Return attributes, of which some are not what the user's role requires."""
+    """Return the attributes of a random reading, which sometimes violate the user's role."""
     values = {"id": f"m{number}m", "kind": rng.choice(["air"] * 9 + ["noise"]), "district": rng.choice((3, 5))}
     return values | rng.choice([{"owner": user}] * 4 + [{}, {"owner": OTHER}])
 

@@ -34,7 +34,7 @@ class _Clock(selectors.SelectSelector):
 
 
 class SimulatedLoop(asyncio.SelectorEventLoop):
-    """An event loop that never waits."""
+    """An event loop that advances a simulated clock instead of sleeping."""
 
     def __init__(self):
         self._clock = _Clock()
@@ -86,7 +86,7 @@ class Socket(asyncio.Transport):
         pass
 
     def cut(self):
-        """Break the connection; what is in flight is lost."""
+        """Break the connection, discarding the bytes in flight."""
         self.was_lost = True
         self._end()
         self._release()

@@ -1,4 +1,4 @@
-"""The roles of a run, a model of each that shares no code with the product, and which of them held when."""
+"""The roles of a run, an independent model of what each allows, and the history of changes to them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _TOKENS = Tokens(issuer=ISSUER, audience="kittiwake", keys=keys(public("ES", "ES
 
 @dataclass(frozen=True)
 class Rights:
-    """A role. requires, receives: (attribute, value) that a publication must have; None for any."""
+    """The model of a role. `requires` (to publish) and `receives` are (attribute, value) conditions, or None."""
 
     sets_owner: bool = False
     sets_topic: bool = False
@@ -70,7 +70,7 @@ RATES = (None, 1, 3, 3, 10, 10)
 
 @dataclass(frozen=True)
 class Login:
-    """token_role: the role that the client's tokens name; None for a user of the file."""
+    """A client's identity. `token_role` is the role in its tokens, or None for a user from the users file."""
 
     user: str
     token_role: str | None = None
@@ -78,7 +78,7 @@ class Login:
 
 @dataclass
 class Edition:
-    """One content of the users' file. It may hold from `asked` on, until the next one is in force."""
+    """One version of the users file. It may apply from time `asked` until the next version is in force."""
 
     roles: dict[str, Rights]
     users: dict[str, str]
@@ -101,7 +101,7 @@ class Edition:
 
 
 class History(list):
-    """The editions of a run, in order."""
+    """The versions of the users file in a run, oldest first."""
 
     def rights(self, login, since):
         """Return all rights that a client may have had from then until now; None stands for a disabled user."""

@@ -1,4 +1,4 @@
-"""One run: subscribers log in, publishers send while faults occur, and then all that is owed must arrive."""
+"""One run: subscribers log in, publishers send during faults, and then all required messages must arrive."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.sim.combined.roles import PASSWORD, PUBLISHING, RATES, RECEIVING, Edi
 from tests.unit.users.test_tokens import token
 
 PATIENCE_S = 90
-"""Simulated time within which what is owed must arrive."""
+"""Simulated time within which all required messages must arrive."""
 FLOOD = 170
 """A burst so long that the broker stops reading the socket."""
 BOSS = Login("boss")
@@ -99,7 +99,7 @@ class Run:
         return role is not None and socket.number in role.machine._mqtt.clients
 
     def was_calm(self, login, since):
-        """Return whether nothing has happened since then that may cost a client its will."""
+        """Return whether no fault or token expiry after time `since` could have discarded the client's will."""
         may_have_expired = login.token_role is not None and self.now - since > self._token_s - 1
         return not may_have_expired and all(moment < since - 1 for moment in self._upheavals)
 
@@ -212,7 +212,7 @@ class Run:
                 task.cancel()
 
     async def _check_retained(self, newcomer):
-        """Nobody keeps a device from retaining at its own topics, and its last retained message is given out."""
+        """Check that no client blocks a device's retained topics, and that new subscribers get its last message."""
         history = self.ledger.history
         if len({replace(one, per_s=None) for one in history.rights(self._program.login, 0) if one}) > 1:
             return  # under a role that is not about topics, the program may take a device's key first
@@ -229,7 +229,7 @@ class Run:
                 await self._check_given(newcomer, device, topic, messages)
 
     async def _check_given(self, newcomer, device, topic, messages):
-        """messages: all that the device has sent to be retained at this topic."""
+        """Check a new subscriber's retained message for `topic` against the `messages` the device sent there."""
         accepted = [one.number for one in messages if one.outcome == "accepted"]
         if not accepted:
             return
@@ -245,7 +245,7 @@ class Run:
 
 @dataclass(frozen=True)
 class Outcome:
-    """failure: None if the seed passed."""
+    """The result of one run. `failure` is None if it passed."""
 
     failure: str | None
     trace: list[str]
@@ -253,7 +253,7 @@ class Outcome:
 
 
 def play(seed):
-    """Run one seed; whatever is raised on the way, also in a callback, is its failure."""
+    """Run one seed, and report any exception, even from a callback, as its failure."""
     loop, trace, errors, runs = SimulatedLoop(), [], [], []
 
     async def main():
