@@ -1,4 +1,4 @@
-"""Signals and policies for the autoscaler's tests, made from the few values that a test is about."""
+"""Builders of signals and scaling policies for autoscaler tests, with defaults for the values a test omits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SIZES = dict.fromkeys(LAYERS, 1)
 
 
 def policy(**parts: Any) -> ScalingPolicy:
-    """A policy of a matcher layer with one trigger unless `layers` says otherwise; delays and windows 0, steps free."""
+    """Return a policy without delays, windows or step limits; by default it scales the matchers on one trigger."""
     document: dict[str, Any] = {
         "apiVersion": "kittiwake/v1",
         "kind": "ScalingPolicy",
@@ -31,7 +31,7 @@ def policy(**parts: Any) -> ScalingPolicy:
 
 
 def layer(*triggers: dict[str, Any], **parts: Any) -> dict[str, Any]:
-    """A layer's section: by default it follows utilization 0.5 at once, from 1 to 10."""
+    """Return a layer's policy section. The default targets utilization 0.5 with 1 to 10 replicas and no delay."""
     return {
         "min_replicas": 1,
         "max_replicas": 10,
@@ -46,7 +46,7 @@ def layer(*triggers: dict[str, Any], **parts: Any) -> dict[str, Any]:
 
 
 def histogram(**counts: int) -> Histogram:
-    """`histogram(ms_50=3)`: three values of 50 ms."""
+    """Build a latency histogram: `histogram(ms_50=3)` holds three samples of 50 ms."""
     row = [0] * BUCKETS
     for name, count in counts.items():
         value = float(name.removeprefix("ms_"))
@@ -56,10 +56,10 @@ def histogram(**counts: int) -> Histogram:
 
 
 def seen(sizes: Mapping[str, int] | None = None, *, busy: Mapping[str, Any] | None = None, **parts: Any) -> Signals:
-    """Signals with one value for all slices of a layer, or a list with one for each.
+    """Build autoscaler signals. Each metric is one value for all slices of a layer, or a list with one per slice.
 
-    busy: useful share by layer; other values of slices, by layer too: `backlog=`, `match=`, `held=`, `connected=`.
-    partitions: of the matchers, which are copies of one partition by default; `sizes` counts all processes.
+    `busy` (utilization), `backlog`, `match`, `held` and `connected` are keyed by layer. `sizes` counts all processes.
+    `partitions` is the number of matcher partitions, 1 by default.
     """
     sizes = {**SIZES, **(sizes or {})}
     partitions = parts.pop("partitions", 1)
@@ -86,15 +86,15 @@ def seen(sizes: Mapping[str, int] | None = None, *, busy: Mapping[str, Any] | No
 
 
 def spread(least: float, most: float, count: int = 100) -> Spread:
-    """Times of publications between the two."""
+    """Return a distribution of per-publication times between `least` and `most`."""
     return Spread(count, least, most, (least + most) / 2)
 
 
 class Unknowing:
-    """A capacity model that has seen too little."""
+    """A stub capacity model with too little data to make predictions."""
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Nothing."""
+        """Ignore the sample."""
 
     def predict(self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> Any:
         """Not known."""
@@ -106,7 +106,7 @@ class Unknowing:
         """Not known."""
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Four partitions carry twice as much as one, and no subscription changes."""
+        """Model four partitions as twice the throughput of one, with no subscription changes."""
         return Work(partitions**-0.5, 0.0)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
@@ -114,9 +114,9 @@ class Unknowing:
 
 
 class Knowing(Unknowing):
-    """A layer whose slices carry `capacities[size - 1]` publications a second together, at utilization 1.
+    """A stub capacity model: a layer saturates at `capacities[size - 1]` publications per second.
 
-    only: the layer that it knows, None for each. reason: what its sizing says.
+    `only` restricts the model to one layer (None for all). `reason` is the reason reported with its sizing.
     """
 
     def __init__(self, *capacities: float, only: str | None = None, reason: str = "as told") -> None:
@@ -166,7 +166,7 @@ class Knowing(Unknowing):
 
 
 class Foreseeing:
-    """A forecast that says what it is told to."""
+    """A stub forecast that returns preset values."""
 
     def __init__(self, rate: float | None = None, **floors: int) -> None:
         self.rate = rate
@@ -174,7 +174,7 @@ class Foreseeing:
         self.horizons: list[float] = []
 
     def observe(self, now_s: float, rate: float | None) -> None:
-        """Nothing."""
+        """Ignore the sample."""
 
     def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
         self.horizons.append(horizon_s)
@@ -185,12 +185,12 @@ class Foreseeing:
 
 
 def decider(made: ScalingPolicy, capacity: Any = None, forecast: Any = None) -> Decider:
-    """A decider that knows nothing but the policy, unless given more."""
+    """Return a decider for the policy, by default without capacity data or a forecast."""
     return Decider(made, capacity or Unknowing(), forecast or Foreseeing())
 
 
 def targets(made: Decider, *rows: tuple[float, Signals]) -> dict[str, int]:
-    """What the last of these moments leads to."""
+    """Feed the (time, signals) rows to the decider and return the target sizes after the last row."""
     found: Decision | None = None
     for now_s, signals in rows:
         found = made.decide(now_s, signals)

@@ -1,6 +1,6 @@
-"""A broker of a few lines in this process, with the client's interface, for the tests of the command line.
+"""An in-process fake broker with the client's interface, for command-line tests.
 
-It can be told to misbehave. Filters are evaluated plainly.
+It supports fault injection, and evaluates filters directly instead of using an index.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from cluster.language.queue_policy import policy_of
 
 @dataclass
 class FakeBroker:
-    """Delivers at once.
+    """A fake broker that delivers immediately, with hooks for fault injection.
 
-    fault:    (client id, sequence, notification) -> the notifications to deliver in its place.
-    reject:   attributes -> the cluster's reason to refuse, None to accept.
-    refuse:   the same for the client, before it has a sequence.
-    starve:   called when a stream is read and nothing is queued; the read then waits.
+    fault:    maps (client id, sequence, notification) to the notifications to deliver instead.
+    reject:   maps attributes to the cluster's reason for rejecting them, or to None to accept.
+    refuse:   like `reject`, but in the client, before a sequence number is assigned.
+    starve:   called when an empty stream is read; the read then blocks.
     """
 
     fault: Callable[[str, int, Any], list[Any]] | None = None

@@ -1,8 +1,8 @@
-"""A scripted connection point in memory: the other side of the SDK in its tests.
+"""A scripted in-memory connection point that serves as the SDK's peer in tests.
 
-It decodes what the client writes with the real codec, keeps it, and answers by itself where `Behaviour` says so; a
-test sends whatever else it wants. Nothing waits for time: `until` waits for a condition, looked at whenever something
-was received or sent. With `rng` everything it sends arrives in pieces of random sizes.
+It decodes and records the client's frames with the real codec, and replies as `Behaviour` specifies; tests send any
+other frames themselves. Nothing sleeps: `until` rechecks a condition after each send or receive. With `rng`, outgoing
+data is split into chunks of random size.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ encode = msgspec.msgpack.encode
 
 @dataclass
 class Behaviour:
-    """What the broker does by itself."""
+    """Settings for the fake broker's automatic replies."""
 
     welcome: bool = True
     acknowledge: bool = True
@@ -40,25 +40,25 @@ class Behaviour:
     string_bytes: int = 64 * 1024
     rejects: dict[int, str] = field(default_factory=dict)
     refuses: set[str] = field(default_factory=set)
-    """Filters that it refuses."""
+    """Filters that the broker rejects."""
 
 
 class Broker:
-    """Takes connections one after the other; `links` holds all of them."""
+    """A fake broker that accepts successive connections and records them in `links`."""
 
     def __init__(self, behaviour: Behaviour | None = None, rng: random.Random | None = None) -> None:
         self.behaviour = behaviour if behaviour is not None else Behaviour()
         self.rng = rng
         self.links: list[BrokerLink] = []
         self.stuck = False
-        """What the client writes last is never taken: its transports close by abort alone."""
+        """If true, the client's last write never drains, so only an abort closes its transport."""
         self.refuse_attempts = 0
-        """Attempts that fail as if nobody listened."""
+        """Number of connection attempts to refuse."""
         self.accepted: dict[int, bytes] = {}
-        """Sequence -> payload, as a broker keeps them that drops doubles."""
+        """Accepted payloads by sequence number, deduplicated as in a real broker."""
         self.doubles = 0
         self.notified: dict[str, int] = {}
-        """Publisher -> the last sequence that a client was notified of, over all connections."""
+        """The last sequence number delivered from each publisher, across all connections."""
         self._waiters: list[asyncio.Future[None]] = []
 
     async def connector(self, factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
@@ -76,7 +76,7 @@ class Broker:
         return Client([self.connector], client_id=client_id, **options)
 
     async def listen(self, tls: ssl.SSLContext | None = None) -> tuple[asyncio.Server, int]:
-        """Take connections over TCP, too; return the server and its port."""
+        """Also accept TCP connections; return the server and its port."""
         server = await asyncio.get_running_loop().create_server(lambda: _Socket(self), "127.0.0.1", 0, ssl=tls)
         return server, server.sockets[0].getsockname()[1]
 
@@ -99,13 +99,13 @@ class Broker:
         return self.links[-1]
 
     async def settle(self) -> None:
-        """Let everything that is on its way arrive."""
+        """Wait until all in-flight data has arrived."""
         for _ in range(20):
             await asyncio.sleep(0)
 
 
 class BrokerLink(asyncio.Transport):
-    """One connection: the client's transport and the broker's view of it."""
+    """One connection, acting as both the client's transport and the broker's end."""
 
     def __init__(self, broker: Broker, protocol: asyncio.Protocol) -> None:
         super().__init__()
@@ -158,15 +158,15 @@ class BrokerLink(asyncio.Transport):
         return self._closing
 
     def cut(self) -> None:
-        """Lose the connection as a network does; what was sent and has not arrived is lost."""
+        """Simulate a network failure: drop the connection and any data in flight."""
         self._lose(ConnectionResetError("cut"))
 
     def of(self, kind: type[F]) -> list[F]:
-        """The frames of this kind that came so far."""
+        """Return the frames of this type received so far."""
         return [frame for frame in self.frames if isinstance(frame, kind)]
 
     def publications(self) -> list[tuple[int, dict[str, Any]]]:
-        """(sequence, attributes) in the order they came."""
+        """Return the received publications as (sequence, attributes), in arrival order."""
         found = []
         for publish in self.of(frames.Publish):
             sequence = publish.first_sequence
@@ -193,7 +193,7 @@ class BrokerLink(asyncio.Transport):
     def notify(
         self, *notifications: tuple[dict[str, Any], list[int]], publisher: str = "p", first: int | None = None
     ) -> None:
-        """Send (attributes, numbers of the matching subscriptions), numbered from `first` or else counted on."""
+        """Send (attributes, matching subscription numbers) rows, numbered from `first` or after the last one sent."""
         notified = self._broker.notified
         first = notified.get(publisher, 0) + 1 if first is None else first
         notified[publisher] = max(notified.get(publisher, 0), first + len(notifications) - 1)
@@ -259,7 +259,7 @@ class BrokerLink(asyncio.Transport):
 
 
 class _Socket(asyncio.Protocol):
-    """Passes between a TCP connection and a link."""
+    """Relays bytes between a TCP connection and a `BrokerLink`."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -316,7 +316,7 @@ def notify_frame(
 
 
 def run(main: Any) -> None:
-    """Run one asynchronous test; a callback or task that fails makes it fail."""
+    """Run an asynchronous test, and fail it if any callback or task raises."""
     troubles: list[dict[str, Any]] = []
 
     async def watched() -> None:

@@ -1,4 +1,4 @@
-"""A coordinator whose roles are played by hand: what the tests of that machine have in common."""
+"""Test harness for the coordinator's state machine, with simulated roles."""
 
 from __future__ import annotations
 
@@ -52,19 +52,19 @@ from cluster.messages import (
 
 START_MS = 1_000
 ENTRIES, BYTES = 3, 100
-"""What each role says to have copied."""
+"""The entry and byte counts that each simulated role reports as copied."""
 
 
 def layers(matchers: int = 1, **others: int) -> Config:
-    """Return a configuration; counts of layers that are not named are 1."""
+    """Return a configuration with these layer sizes; other layers have one slice."""
     return Config(name="test", layers=Layers(matchers=matchers, **others), transitions=Transitions(wave_groups=1024))
 
 
 class Control:
-    """The machine, and the roles that it has had started: incarnations by peer.
+    """A coordinator and the simulated roles that it has started, with each peer's incarnation.
 
-    pending: what the roles have been asked for and have not answered, oldest first; silent: who answers nothing.
-    said:    all instructions since the last call of `take`.
+    pending: requests that the roles have not answered yet, oldest first; silent: peers that never answer.
+    said:    all instructions emitted since the last call of `take`.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class Control:
         self.feed(Tick(self.now_ms))
 
     def feed(self, event: Event) -> list[Instruction]:
-        """Hand over an event; return what comes out."""
+        """Pass an event to the coordinator and return its instructions."""
         out = self.machine.handle(event)
         self._sort(out)
         return out
@@ -109,29 +109,29 @@ class Control:
                     self.pending.append(instruction)
 
     def take(self) -> list[Instruction]:
-        """Return all that was said since the last call."""
+        """Return the instructions emitted since the last call."""
         said, self.said = self.said, []
         return said
 
     def sent(self, kind: type[Message]) -> list[Peer]:
-        """Return who was sent this kind of message since the last `take`."""
+        """Return the peers that were sent this type of message since the last `take`."""
         return [one.peer for one in self.said if isinstance(one, Send) and isinstance(one.message, kind)]
 
     def say(self, peer: Peer, message: Message) -> list[Instruction]:
-        """A role says something."""
+        """Deliver a message from a role to the coordinator."""
         return self.feed(Received(peer, message))
 
     def join(self, peer: Peer) -> list[Instruction]:
-        """A role that was started joins."""
+        """Make a started role join the cluster."""
         address = f"door {peer.slot}" if peer.layer == CONNECTION_POINT else ""
         return self.say(peer, Join(self.running[peer], "host", 4000 + peer.slot, address, 99))
 
     def die(self, peer: Peer) -> list[Instruction]:
-        """The process of a role is no more, and the coordinator is told."""
+        """Report the death of a role's process to the coordinator."""
         return self.feed(Died(peer, self.running[peer], "killed"))
 
     def answer(self) -> bool:
-        """Let everyone who is not silent answer what was asked of it so far; tell whether anybody did."""
+        """Answer the pending requests of all roles that are not silent; return whether any was answered."""
         asked, self.pending = self.pending, []
         moved = False
         for one in asked:
@@ -158,7 +158,7 @@ class Control:
                 return [Prepared(epoch)]
             case Begin(epoch):
                 if peer.layer == ACCESS_POINT:
-                    # Its Mark goes to the matchers; when the last access point has marked, they get ready.
+                    # Each access point sends Mark to the matchers, which become ready after the last Mark.
                     assert transition is not None, "Begin without a transition"
                     if not any(isinstance(one, Send) and isinstance(one.message, Begin) for one in self.pending):
                         for matcher in [one for one in transition.peers if one.layer == MATCHER]:
@@ -181,7 +181,7 @@ class Control:
                 return []
 
     def settle(self) -> None:
-        """Let all answer, and time pass, until nothing more happens; the silent stay so."""
+        """Answer requests and advance time until the coordinator is idle. Silent roles still do not answer."""
         for _ in range(1000):
             if not self.answer():
                 count = len(self.said)
@@ -194,7 +194,7 @@ class Control:
         return any(one.peer not in self.silent for one in self.pending)
 
     def pass_ms(self, milliseconds: int, *, beating: bool = True) -> None:
-        """Let time pass in steps of 50 ms; roles that have joined send heartbeats, unless they are silent."""
+        """Advance time in steps of 50 ms. Joined roles send heartbeats unless they are silent."""
         for _ in range(0, milliseconds, 50):
             self.now_ms += 50
             if beating:
@@ -210,19 +210,19 @@ class Control:
         return self
 
     def ask(self, command: str, **arguments: Any) -> Any:
-        """Ask as an operator; return the document. Raises AssertionError with the refusal."""
+        """Send an admin request and return the response document. Raise AssertionError if it is rejected."""
         answer = self.raw(command, msgspec.json.encode(arguments))
         assert not answer.error, answer.error
         return msgspec.json.decode(answer.document)
 
     def refused(self, command: str, **arguments: Any) -> str:
-        """Ask for what cannot be; return why not."""
+        """Send an admin request that must be rejected, and return the reason."""
         answer = self.raw(command, msgspec.json.encode(arguments))
         assert answer.document == b""
         return answer.error
 
     def raw(self, command: str, arguments: bytes) -> Answer:
-        """Ask with any bytes."""
+        """Send an admin request whose arguments are raw bytes."""
         operator = Peer(OPERATOR, 0)
         out = self.feed(Received(operator, OperatorRequest(command, arguments)))
         (answer,) = [one.message for one in out if isinstance(one, Send) and one.peer == operator]
@@ -234,14 +234,14 @@ class Control:
         return self.ask("transitions")["operations"][-1]
 
     def slots(self, layer: str = MATCHER) -> list[int]:
-        """Return the slots of the view in force."""
+        """Return the layer's slots in the current view."""
         assert self.machine._shared.view is not None, "no view"
         return list(self.machine._shared.view.slots(layer))
 
     def restart(self, *, cold: bool = False) -> Control:
-        """The coordinator's process dies; return one with a new life of it, and the same roles, which have to join.
+        """Crash the coordinator and return a harness for its next incarnation. The roles must then rejoin.
 
-        cold: the roles have died as well.
+        With `cold`, the roles crash too.
         """
         assert self._memory is not None, "nothing is on disk"
         history = [decode_operation(self._entries[number]) for number in sorted(self._entries)]
@@ -259,7 +259,7 @@ class Control:
         return again
 
     def rejoin(self) -> None:
-        """All roles come again."""
+        """Make all roles join again."""
         for peer in sorted(self.running):
             if peer in self.running:
                 self.join(peer)

@@ -1,4 +1,4 @@
-"""Tests that are coroutines: bounded in time, each on a loop of its own."""
+"""Run coroutine tests, each with a timeout and its own event loop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 def conversation(work: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Run a test, which may have fixtures, on a loop of its own."""
+    """Decorate a coroutine test, which may take fixtures, to run on its own event loop."""
 
     @functools.wraps(work)
     def test(**fixtures: Any) -> None:

@@ -1,4 +1,4 @@
-"""A connection point with clients at its port and nobody behind it: what the tests of that machine have in common."""
+"""Test harness for one connection point's state machine, with simulated clients and no other layers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ NOW_US = 1_700_000_000_000_000
 
 
 def small_config(**flow: int) -> Config:
-    """Return limits that a test can reach in a few lines."""
+    """Return a configuration with limits small enough for a short test to reach."""
     return Config(
         client_limits=ClientLimits(
             connections=6,
@@ -75,7 +75,7 @@ def small_config(**flow: int) -> Config:
 
 
 def packed(*publications: dict[str, Any]) -> tuple[bytes, bytes]:
-    """Return lengths and payload as in a Publish frame."""
+    """Encode publications as the lengths and payload of a Publish frame."""
     pieces = [msgpack.packb(one) for one in publications]
     return struct.pack(f"<{len(pieces)}I", *map(len, pieces)), b"".join(pieces)
 
@@ -86,7 +86,7 @@ def publish(first: int, count: int = 1, acknowledge: int = 1, **attributes: Any)
 
 
 def hello(client_id: str = "lab", **changed: int) -> frames.Hello:
-    """Return a good Hello."""
+    """Return a valid Hello frame."""
     values = {"version": frames.VERSION, "instance": 5, "receive_window": 10} | changed
     return frames.Hello(values["version"], client_id, values["instance"], values["receive_window"])
 
@@ -94,7 +94,7 @@ def hello(client_id: str = "lab", **changed: int) -> frames.Hello:
 def deliver(
     *rows: tuple[int, int, list[tuple[int, list[int]]]], payload: bytes = b"xy", publisher: str = "publisher"
 ) -> Deliver:
-    """Return a Deliver. rows: (token, publisher's sequence, [(session, numbers that match)]), one run each."""
+    """Return a Deliver with one run per row. A row is (token, sequence, [(session, matching subscriptions)])."""
     entries = sorted((session, place, numbers) for place, (_, _, whom) in enumerate(rows) for session, numbers in whom)
     sessions = sorted({session for session, _, _ in entries})
     u32 = lambda values: np.array(values, U32).tobytes()  # noqa: E731
@@ -113,7 +113,7 @@ def deliver(
 
 
 class Edge:
-    """The machine, its clients' sides, and what it sent to its peers."""
+    """A connection point, the client ends of its connections, and the messages it has sent to peers."""
 
     def __init__(self, config: Config | None = None, slot: int = 0, *, access_points: int = 1) -> None:
         self.slot = slot
@@ -134,7 +134,7 @@ class Edge:
         self.feed(Tick(self.now_ms))
 
     def feed(self, event: Event) -> list[Instruction]:
-        """Hand over an event and sort what comes out."""
+        """Pass an event to the connection point and record its instructions by destination."""
         out = self.machine.handle(event)
         for instruction in out:
             match instruction:
@@ -149,11 +149,11 @@ class Edge:
         return out
 
     def drain(self) -> None:
-        """Everything that had arrived was handed over."""
+        """Signal that all pending input has been passed to the connection point."""
         self.feed(Drained())
 
     def pass_ms(self, milliseconds: int) -> None:
-        """Let time pass in one step."""
+        """Advance time in a single step."""
         self.now_ms += milliseconds
         self.feed(Tick(self.now_ms))
 
@@ -165,23 +165,23 @@ class Edge:
         return self._connections
 
     def close(self, connection: int) -> None:
-        """The client's socket is gone."""
+        """Simulate the client's socket closing."""
         self.feed(ClientClosed(connection))
 
     def say(self, connection: int, *said: frames.Frame) -> None:
-        """A client's frames arrive in one piece."""
+        """Deliver a client's frames in a single read."""
         self.feed(self.bytes_of(connection, *said))
 
     def bytes_of(self, connection: int, *said: frames.Frame) -> ClientBytes:
-        """Return the event of a client's frames."""
+        """Encode a client's frames as a ClientBytes event."""
         return ClientBytes(connection, b"".join(encode_frame(frame) for frame in said), NOW_US)
 
     def raw(self, connection: int, data: bytes) -> None:
-        """Bytes of a client arrive."""
+        """Deliver raw bytes from a client."""
         self.feed(ClientBytes(connection, data, NOW_US))
 
     def login(self, client_id: str = "lab", **changed: int) -> int:
-        """Connect and log in; return the connection's number, with nothing left to hear or to send."""
+        """Connect, log in and discard the resulting output; return the connection number."""
         connection = self.connect()
         self.say(connection, hello(client_id, **changed))
         (welcome,) = self.heard(connection)
@@ -190,18 +190,18 @@ class Edge:
         return connection
 
     def heard(self, connection: int) -> list[frames.ServerFrame]:
-        """Return what the client was told since the last call."""
+        """Return the frames sent to the client since the last call."""
         return self.written.pop(connection, [])
 
     def bye(self, connection: int) -> frames.Bye:
-        """Return the Bye that the client was told last; the connection must be closed behind it."""
+        """Return the Bye last sent to the client, and assert that the connection was then closed."""
         last = self.heard(connection)[-1]
         assert isinstance(last, frames.Bye), last
         assert connection in self.closed
         return last
 
     def to_peers(self) -> list[tuple[Peer, Message]]:
-        """Return what was sent to other machines since the last call."""
+        """Return the messages sent to peers since the last call."""
         sent, self.sent = self.sent, []
         return sent
 
@@ -217,11 +217,11 @@ class Edge:
 
     @property
     def since(self) -> int:
-        """The epoch of the last Recover, which exit points have heard as well."""
+        """Return the epoch of the last Recover, which the exit points have also received."""
         return self.machine._view_changes.recovered
 
     def acknowledge(self, key: int, upto: int, rejected: list[tuple[int, str]] | None = None) -> None:
-        """The exit point acknowledges."""
+        """Simulate the exit point acknowledging a client's publications."""
         outcomes = [(0, len(rejected or []), 0)]
         self.feed(Received(Peer(EXIT_POINT, 0), Acknowledge([(key, upto, rejected or [])], outcomes, self.since)))
 
@@ -233,13 +233,13 @@ class Edge:
                 self.feed(Received(peer, Changed([change.change for change in changes], 99)))
 
     def subscribe(self, connection: int, number: int, text: str = "a > 1", policy: str = "block") -> None:
-        """Open a subscription and have it confirmed."""
+        """Create a subscription and confirm it."""
         self.say(connection, frames.Subscribe(number, number, text, policy))
         self.confirm_changes()
         assert self.heard(connection) == [frames.Done(number)]
 
     def deliver(self, *rows: tuple[int, int, list[tuple[int, list[int]]]], payload: bytes = b"xy") -> None:
-        """A Deliver comes from exit point 0."""
+        """Simulate a Deliver from exit point 0."""
         self.feed(Received(Peer(EXIT_POINT, 0), deliver(*rows, payload=payload)))
 
 

@@ -1,4 +1,4 @@
-"""The access point: what it stamps on a batch, where it sends a subscription, and what never overtakes what."""
+"""The access point: batch stamping, subscription routing and message ordering."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def access_point(view: View, batch_publications: int = 100) -> AccessPoint:
 
 
 def publications(*runs: tuple[str, int, int]) -> Publications:
-    """runs: (publisher, first sequence, count); each publication is one letter."""
+    """Build a Publications message from (publisher, first sequence, count) runs, one byte per publication."""
     made = [Run(name, 1, 7 << 32, first, count, 99) for name, first, count in runs]
     count = sum(run.count for run in made)
     return Publications(made, struct.pack(f"<{count}I", *[1] * count), b"p" * count)
@@ -113,7 +113,7 @@ def test_a_full_batch_does_not_wait_for_the_end_of_the_round() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_sequences_are_dense(seed: int) -> None:
-    """Per access point over all publications, and per exit point over those that it joins."""
+    """Sequences have no gaps: per access point over all publications, and per exit point over its own."""
     rng = random.Random(seed)
     machine = access_point(view_with(exit_points=3))
     names = [f"publisher-{number}" for number in range(8)]

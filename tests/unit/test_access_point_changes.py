@@ -1,4 +1,4 @@
-"""The access point in a view change: both owners are told, epochs part where they must, and what is given up is."""
+"""The access point during a view change: updating old and new owners, separating epochs, and aborts."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ WIDER = view(2, connection_points=(0, 3, 5), access_points=(4, 6), matchers=(0, 
 
 
 def owned(before: int, after: int, view_after: View = SCALED) -> int:
-    """Return a subscription with these owners in the two views."""
+    """Return a subscription owned by matcher `before` in the old view and by `after` in the new one."""
     return next(
         number
         for number in range(10_000)
@@ -63,7 +63,7 @@ def change(number: int, subscription: int) -> SubscriptionChange:
 
 
 class Bench:
-    """An access point that serves a view; what it says comes back in a short form."""
+    """An access point serving a view, with helpers that summarise its output."""
 
     def __init__(self, after: View = SCALED, slot: int = 4) -> None:
         self.machine = AccessPoint(slot, 1, Config(flow=Flow(batch_publications=100)))
@@ -87,7 +87,7 @@ class Bench:
         return tuple(sorted({*BEFORE.peers(MATCHER), *self.after.peers(MATCHER)}))
 
     def change(self, subscription: int, by: Peer = CP0) -> list[tuple[Peer, int]]:
-        """A change comes; return who is told, and the epoch that is named."""
+        """Deliver a subscription change; return (recipient, epoch) for each forwarded message."""
         self.number += 1
         out = self.tell(by, ChangeSubscriptions([change(self.number, subscription)]))
         told = []
@@ -109,12 +109,12 @@ class Bench:
         return batches(self.machine.handle(Drained()))
 
     def leave(self) -> list[Instruction]:
-        """Commit and retire, where access points stay."""
+        """Commit and retire a view change that keeps the access points."""
         return [*self.tell(COORDINATOR_PEER, Commit(2)), *self.tell(COORDINATOR_PEER, Retire(2))]
 
 
 def batches(out: list[Instruction]) -> list[Any]:
-    """Return (epoch, matchers, exit sequence, publications) of each batch; nothing else may be there."""
+    """Return (epoch, matchers, exit sequence, publications) per batch; assert that there is no other output."""
     found = []
     for one in out:
         assert isinstance(one, Broadcast)
@@ -358,7 +358,7 @@ def test_waves_park_nothing() -> None:
 
 
 def test_a_newcomer_tells_both_owners_though_it_has_not_heard_begin() -> None:
-    """Clients come to it once the change is decided, by other lanes than Begin; nobody waits for its Mark."""
+    """Once the change is decided, clients can reach a new access point before Begin does. Its Mark is not awaited."""
     after = view(2, connection_points=(0, 3), access_points=(4, 6), matchers=(0, 1, 2), exit_points=(0,))
     bench = Bench(after, slot=6).prepare()
     assert bench.tell(CP0, Switch(2, [])) == []

@@ -1,4 +1,4 @@
-"""Scaling from Python: what is asked of the coordinator, what comes back, and the whole of it in one process."""
+"""The Python scaling API: requests to the coordinator, their results, and in-process end-to-end runs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.conversation import conversation
 
 
 class Coordinator:
-    """Answers from a list, and keeps what it was asked: (command, arguments)."""
+    """A fake coordinator that replies from a list and records each request as (command, arguments)."""
 
     def __init__(self, *answers: Any) -> None:
         self._answers: Iterator[Any] = iter(answers)

@@ -1,4 +1,4 @@
-"""A clock that is set for a while, or for good."""
+"""Overriding the clock, temporarily or permanently."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ MONTHS_S = 92 * 86_400.0
 
 
 def times(off_s: float, since: int, until: int, count: int = 200) -> list[float]:
-    """Return what a steady clock says every 10 s, beside one that is off in between, less what is right."""
+    """Return a steady clock's error at each 10 s step; its source is off by `off_s` from step `since` to `until`."""
     clock = SteadyClock(1e9)
     found = []
     for step in range(1, count):

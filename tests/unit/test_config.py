@@ -1,4 +1,4 @@
-"""The configuration: defaults, every key checked, errors that name the key."""
+"""Configuration defaults, validation of every key, and error messages that name the key."""
 
 from __future__ import annotations
 
@@ -281,7 +281,7 @@ def test_a_section_may_take_in_another_one(tmp_path: Path) -> None:
 
 @pytest.fixture
 def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The working directory, which is not where the file is."""
+    """Change to a working directory other than the configuration file's."""
     folder = tmp_path / "elsewhere"
     folder.mkdir()
     monkeypatch.chdir(folder)

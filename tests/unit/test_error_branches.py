@@ -1,4 +1,4 @@
-"""What counts as an error branch, and when it counts as executed."""
+"""How the error-branch coverage tool finds error branches and decides whether they ran."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What users see of a cluster: every promise of the SDK on the real machines, in `cluster.testing.LocalCluster`."""
+"""The SDK's guarantees, tested against the real state machines in `cluster.testing.LocalCluster`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SMALL_FLOW = Flow(publish_window=64, queue_messages=50, receive_window=1000)
 
 
 async def numbers(subscription: Subscription, count: int) -> list[int]:
-    """Take this many notifications; return their attribute n."""
+    """Read `count` notifications and return their `n` attributes."""
     got: list[int] = []
     while len(got) < count:
         got += [int(one.attributes["n"] or 0) for one in await subscription.take(count - len(got))]
@@ -146,7 +146,7 @@ async def test_several_subscriptions_of_one_client_give_one_notification_with_al
 
 @conversation
 async def test_an_update_loses_and_doubles_nothing() -> None:
-    """A publisher runs on while the filter is replaced by others that match all the same."""
+    """A publisher keeps publishing while the filter is replaced by others that also match every publication."""
     async with (
         LocalCluster(config=Config(layers=MANY)) as local,
         local.connect("p") as publisher,
@@ -233,7 +233,7 @@ async def test_refusals_name_the_limit_and_change_nothing() -> None:
 
 
 class Raw(asyncio.Protocol):
-    """A client of the wire format alone."""
+    """A client that speaks the wire protocol directly, without the SDK."""
 
     def __init__(self) -> None:
         self.frames: list[frames.ServerFrame] = []
@@ -265,7 +265,7 @@ class Raw(asyncio.Protocol):
 
 
 def raw(local: LocalCluster, client_id: str = "raw") -> Raw:
-    """Log in by hand."""
+    """Log in with a raw wire-protocol client."""
     protocol = Raw()
     local._open(local._assembly.connection_points()[0], protocol)
     protocol.say(frames.Hello(frames.VERSION, client_id, 5, 100))
@@ -356,7 +356,7 @@ def test_the_newest_connection_of_a_client_id_wins(second: int) -> None:
 
 
 async def never_reads(local: LocalCluster, policy: str) -> tuple[Client, Subscription]:
-    """Open a subscriber that reads nothing for the time being."""
+    """Create a subscriber that does not read its notifications yet."""
     client = await local.connect("slow", receive_window=20)
     return client, await client.subscribe("loud == true", policy=policy)  # type: ignore[arg-type]
 
@@ -378,7 +378,7 @@ async def test_a_slow_subscriber_with_block_stops_its_publishers_and_nobody_else
         assert await numbers(heard, 500) == list(range(500)), "who does not publish to the slow one is not slowed"
         assert not sending.done()
         queued = gauge(local, CONNECTION_POINT, "queued")
-        # The queue, and beyond it one publisher's window.
+        # The backlog may exceed the queue limit by one publisher's window.
         assert SMALL_FLOW.queue_messages <= queued <= SMALL_FLOW.queue_messages + SMALL_FLOW.publish_window
         assert gauge(local, CONNECTION_POINT, "accepted") < 500 + 20 + queued + SMALL_FLOW.publish_window
         assert await numbers(stream, total) == list(range(total)), "nothing is lost"
@@ -452,7 +452,7 @@ async def test_a_client_comes_back_with_its_subscriptions() -> None:
             next(one for (peer, _), one in local._sockets.items() if peer.slot == 1).cut()
             while subscriber.reconnections < turn or not subscriber.connected:
                 await asyncio.sleep(0)
-            # An answer on the new connection comes after the subscriptions are restored.
+            # On a new connection, this reply arrives only after the subscriptions are restored.
             probe = await subscriber.subscribe("probe == true")
             await probe.close()
             await publisher.publish({"n": 10 + turn})

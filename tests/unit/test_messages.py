@@ -1,4 +1,4 @@
-"""The package of messages is whole: what a part defines is offered, and can be decoded, told or asked for."""
+"""The messages package exports every message type, and each can be decoded and sent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PARTS = [importlib.import_module(f"cluster.messages.{part.name}") for part in pk
 
 
 def defined(part: ModuleType) -> list[Any]:
-    """Return the classes and functions that a part defines, those of its own use left out."""
+    """Return the public classes and functions that a module defines."""
     found = [one for name, one in vars(part).items() if not name.startswith("_")]
     return [one for one in found if getattr(one, "__module__", "") == part.__name__ and hasattr(one, "__name__")]
 

@@ -1,4 +1,4 @@
-"""Error branches that nothing else comes by (`python -m tests.error_branches` finds them): damage, limits, ends."""
+"""Error branches that no other test reaches, as found by `python -m tests.error_branches`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from tests.unit.readings.test_madrid import HEADER, STATIONS, row, write
 
 
 def truncated(text: str) -> bytes:
-    """Return a gzip file of it whose end is missing."""
+    """Return the text as gzip data with its end cut off."""
     return gzip.compress(text.encode())[:-12]
 
 

@@ -1,4 +1,4 @@
-"""Whoever waits for a reading that does not come is told why: programs and commands as users start them."""
+"""Programs and commands explain why an expected publication has not arrived."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ asyncio.run(main(sys.argv[1]))
 
 @pytest.fixture(scope="module")
 def served() -> Iterator[Served]:
-    """The address of a cluster in a process of its own, and the process."""
+    """Run a cluster in a separate process; yield its address and the process."""
     command = [sys.executable, "-m", "tests.served"]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert process.stdin is not None

@@ -1,4 +1,4 @@
-"""Settings in YAML mean what a person reads."""
+"""YAML settings are parsed the way a human reader would expect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster that can be told who its users are, for tests of the commands and of `kittiwake up`."""
+"""A fake cluster that accepts user updates, for tests of the commands and of `kittiwake up`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from tests.unit.control import Control, layers
 
 
 class UserCluster:
-    """A coordinator that is asked as `Admin` does.
+    """A coordinator behind the request interface of `Admin`.
 
-    away:  whether it does not answer. holds: whether its connection points answer that a version is in force.
+    away: whether it is unreachable. holds: whether its connection points confirm applying a users update.
     """
 
     def __init__(self, connection_points: int = 1) -> None:
@@ -34,17 +34,17 @@ class UserCluster:
         return self.control.raw(question.command, question.arguments)
 
     def connect(self, client_id: str) -> None:
-        """Have a client log in."""
+        """Log a client in."""
         self.control.say(Peer(CONNECTION_POINT, 0), SessionOpened(client_id, 1, 1))
 
     @property
     def users(self) -> set[str]:
-        """The names that the coordinator has."""
+        """Return the user names known to the coordinator."""
         users = self.control.machine._shared.stored.users
         assert isinstance(users, Users)
         return set(decode(users.document).users) if users.document else set()
 
     @property
     def failed(self) -> str:
-        """What the coordinator was told to be wrong with the file."""
+        """Return the users-file error that was reported to the coordinator."""
         return self.control.machine._shared.users_failed

@@ -1,4 +1,4 @@
-"""Views for tests of machines, made of nothing but slots."""
+"""Build cluster views from slot numbers, for state machine tests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from cluster.wire.columns import u16
 
 
 def member(layer: str, slot: int, incarnation: int = 1) -> Member:
-    """Return a member that listens nowhere in particular."""
+    """Return a member with a placeholder address."""
     return Member(layer, slot, incarnation, "host", 1)
 
 
@@ -49,9 +49,9 @@ def prepare(after: View) -> Prepare:
 
 
 def fewest_moves(before: bytes, matchers: Sequence[int]) -> int:
-    """Return how many groups of one copy must move at least to give each slot its even share, within one group.
+    """Return the minimum number of key groups that must move to balance one copy to within one group per slot.
 
-    What a slot has beyond its share must go, and slots with the most may keep the larger shares.
+    Each slot gives up the groups above its share, and the fullest slots get the larger shares.
     """
     owners = u16(before)
     counts = sorted((int((owners == slot).sum()) for slot in matchers), reverse=True)

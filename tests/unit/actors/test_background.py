@@ -1,4 +1,4 @@
-"""A thread that gives way keeps its priority, and changes no other thread."""
+"""A background thread that yields the CPU keeps its priority and affects no other thread."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""The endpoints for Prometheus, over real sockets: what they say, whom they answer, and how they are found."""
+"""The Prometheus endpoints over real sockets: content, access control and service discovery."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def asked(address: str, path: str = "/metrics", method: str = "GET", **hea
 
 @pytest.fixture
 def made() -> Iterator[Callable[..., Exporter]]:
-    """Makes exporters, and closes them to the end."""
+    """Yield a factory for exporters, and shut them all down after the test."""
     exporters: list[Exporter] = []
 
     def make(settings: Metrics | None = None, source: Any = series, **options: Any) -> Exporter:

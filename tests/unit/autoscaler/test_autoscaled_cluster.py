@@ -1,4 +1,4 @@
-"""A whole cluster of shells over loopback sockets, whose autoscaler follows the load: out, in, and nothing is lost."""
+"""An in-process cluster over loopback sockets scales out and in with the load, and loses no messages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ INTERVAL_MS = 100
 
 
 def by_match_time(**parts: Any) -> ScalingPolicy:
-    """A policy that splits as soon as there is anything to match, and merges when there is nothing, on any machine."""
+    """Return a policy that scales out under any matching load and in when idle, regardless of CPU speed."""
     split = {"type": "split_merge", "split_above_ms": 0.0002, "merge_below_ms": 0.00005, "window_n": 20}
     section = layer(split | {"min_window_s": 0.2, "max_window_s": 1}, max_replicas=2)
     made: dict[str, Any] = {
@@ -30,7 +30,7 @@ def by_match_time(**parts: Any) -> ScalingPolicy:
         "evaluate_interval_s": 0.1,
         "look_back_period_s": 0.5,
         "layers": {"matcher": section},
-        # What else keeps this machine busy is no reason against a second matcher here.
+        # Unrelated load on the test host must not prevent a second matcher.
         "guards": {"warmup_s": 0.3, "min_gain": 0, "require_placeable": False},
     }
     return policy(**made | parts)
@@ -38,7 +38,7 @@ def by_match_time(**parts: Any) -> ScalingPolicy:
 
 @asynccontextmanager
 async def autoscaled(made: ScalingPolicy) -> AsyncIterator[tuple[Sockets, Autoscaling]]:
-    """A cluster of one slice a layer, with its autoscaler."""
+    """Run a cluster with one slice per layer; yield it and its autoscaler."""
     async with sockets(metrics=Metrics(enabled=False, interval_ms=INTERVAL_MS)) as cluster:
         autoscaling = Autoscaling(cluster.coordinator, made, cluster.config.directory)
         autoscaling.begin(cluster.shells[COORDINATOR_PEER])
@@ -106,7 +106,7 @@ async def test_it_grows_with_the_load_and_shrinks_after_it_and_nothing_is_lost()
 
 @conversation
 async def test_a_pause_holds_it_and_operators_still_scale() -> None:
-    """A cluster where nothing waits, by a policy that sizes by what waits."""
+    """The cluster has no backlog, and the policy scales on backlog."""
     async with autoscaled(by_match_time(layers={"matcher": layer({"type": "queue", "target_per_replica": 1000})})) as (
         cluster,
         _,

@@ -1,4 +1,4 @@
-"""The autoscaler beside a coordinator whose roles are played by hand: targets and their outcome, operators, files."""
+"""The autoscaler with a coordinator and simulated roles: targets, outcomes, operator requests and files."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ CONFIGS = Path(__file__).parents[3] / "configs"
 
 
 class Desk:
-    """A coordinator, its autoscaler, and a shell that does what the machine says by way of `Control`.
+    """A coordinator and its autoscaler, with a fake shell that executes instructions through `Control`.
 
-    busy: what the slices report to be from now on.
+    busy: the utilization that the slices report from now on.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Desk:
         self.now = 1_800_000_000.0
 
     def signals(self, observed: Any, *, placeable: int | None = None, cores: Any = None) -> Signals:
-        """As an observer would, of slices that report."""
+        """Return signals for the reporting slices, in place of the real observer."""
         return seen(
             dict(observed.sizes),
             busy={MATCHER: self.busy},
@@ -73,14 +73,14 @@ class Desk:
         )
 
     def act(self, work: Callable[[], Iterable[Instruction]]) -> None:
-        """As a shell does."""
+        """Call `work` and execute its instructions, as a shell would."""
         try:
             self.control._sort(list(work()))
         except Exception as error:
             self.failed.append(error)
 
     def tick(self, times: int = 1) -> None:
-        """Let intervals pass."""
+        """Advance time by this many evaluation intervals."""
 
         async def ticks() -> None:
             for _ in range(times):
@@ -92,11 +92,11 @@ class Desk:
         asyncio.run(ticks())
 
     def sizes(self) -> int:
-        """How many matchers there are."""
+        """Return the number of matchers."""
         return len(self.control.machine.observed().slices) - 3
 
     def explain(self, **arguments: Any) -> dict[str, Any]:
-        """What explain answers an operator."""
+        """Return the response to an `explain` request."""
         found: dict[str, Any] = self.control.ask("autoscaler", action="explain", **arguments)
         return found
 
@@ -313,7 +313,7 @@ def test_what_the_machines_have_is_asked_for_and_holds_growth(tmp_path: Path) ->
 
 @pytest.fixture
 def asked(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> Desk:
-    """Commands ask the desk's coordinator."""
+    """Route the commands' admin requests to the `Desk`'s coordinator."""
 
     async def ask(question: OperatorRequest | StatusRequest) -> Answer | Status:
         assert isinstance(question, OperatorRequest)

@@ -23,7 +23,7 @@ def watch(**parts: Any) -> Watch:
 
 
 def after(one: Watch, *rows: tuple[range, int, int]) -> Level:
-    """Each row: seconds, good values and bad values in each of them."""
+    """Feed rows of (seconds, good samples per second, bad samples per second); return the resulting level."""
     for seconds, good, bad in rows:
         for at in seconds:
             one.add(at, seen(delay=histogram(ms_50=good, ms_200=bad)))
@@ -47,7 +47,7 @@ def test_a_step_raises_the_fast_alarm() -> None:
 def test_the_alarm_ends_soon_after_the_trouble() -> None:
     level = after(watch(), (range(30), 50, 50), (range(30, 35), 100, 0))
     assert level.fast is not None
-    assert level.fast > 10  # of the last minute much was late, of the last five seconds nothing
+    assert level.fast > 10  # many were late in the last minute, but none in the last five seconds
     assert level.burning != "fast"
 
 

@@ -1,4 +1,4 @@
-"""The capacity model: fitted to what slices report, and held against the findings of the E-SilboPS paper."""
+"""The capacity model: fitting to slice reports, and comparison with the results of the E-SilboPS paper."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def observed(
 
 
 def exact(truth: Coefficients, cores: float | None = None) -> CapacityModel:
-    """Return a model that knows the truth: it is its prior."""
+    """Return a capacity model whose prior is the true coefficients."""
     return CapacityModel({layer: {k: max(v, 1e-15) for k, v in truth[layer].items()} for layer in LAYERS}, cores=cores)
 
 
@@ -118,7 +118,7 @@ def test_a_slower_machine_is_believed_and_other_sizes_are_not_forgotten() -> Non
 
 @pytest.mark.parametrize("seed", range(5))
 def test_sizes_that_were_never_tried_are_predicted(seed: int) -> None:
-    """Learned at one to three matchers and changing rates; asked about six."""
+    """Train on one to three matchers at varying rates, then predict for six."""
     source = random.Random(seed)
     model = CapacityModel()
     for step in range(900):
@@ -156,7 +156,7 @@ def test_need_is_the_smallest_that_keeps_to_the_target() -> None:
 
 
 def test_it_says_when_more_slices_cannot_help() -> None:
-    """40,000 publications a second at 20 us each, which no slice can share, are 80 %."""
+    """40,000 publications per second at 20 us of serial work each keep every slice 80 % busy."""
     model = exact({**TRUTH, EXIT_POINT: {**TRUTH[EXIT_POINT], "a": 2e-5}})
     need = model.need(EXIT_POINT, sizes(2), Load(40_000, 1000), 0.6)
     assert need.count is None
@@ -229,7 +229,7 @@ def test_a_busier_slice_makes_the_layer_larger() -> None:
 
 
 def test_wake_ups_are_seen_but_sizes_are_not_reckoned_with_them() -> None:
-    """At 1,000/s a matcher is a third busy, nearly all of it wake-ups: it carries far more than three times that."""
+    """At 1,000/s a matcher is a third busy, mostly with wake-ups, so its capacity is far above 3,000/s."""
     truth = {layer: {**TRUTH[layer], "w": 6e-4} for layer in LAYERS}
     truth[MATCHER].update(a=1.5e-6, b=1e-10)
     model, source = CapacityModel(), random.Random(3)
@@ -243,7 +243,7 @@ def test_wake_ups_are_seen_but_sizes_are_not_reckoned_with_them() -> None:
 
 
 def test_work_that_is_lost_among_wake_ups_is_not_taken_for_none() -> None:
-    """A quiet cluster: what is seen says next to nothing of what a hundred times the load would be."""
+    """Measurements from a nearly idle cluster barely predict a hundred times the load."""
     model, source = FittedCapacity(), random.Random(4)
     for now in range(60):
         model.observe(now, reported(sizes(1), Load(source.uniform(120, 160), 20, 1), scale=source.gauss(1, 0.1)))
@@ -298,7 +298,7 @@ def test_six_matchers_and_a_million_subscriptions_gain_what_the_paper_measured()
 
 
 def test_a_second_exit_point_never_carries_less_and_helps_most_with_many_matchers() -> None:
-    """Without the shared cores, as exit points are what is asked about."""
+    """The limit of shared cores is left out, to isolate the effect of exit points."""
     model = exact(PAPER)
     gains = []
     for count in range(2, 7):
@@ -503,7 +503,7 @@ def test_the_deciders_view_of_a_fitted_layer() -> None:
 
 
 def test_a_prior_decides_what_measurements_leave_open() -> None:
-    """At one size nobody can tell what each matcher pays from what they share; what is told of interest can."""
+    """Data from one size cannot separate per-matcher cost from divisible cost, but a prior can."""
     interest = Interest(
         publications_per_second=2000, matches_per_publication=900, subscriptions=5000, bytes_per_publication=100
     )
@@ -543,7 +543,7 @@ def test_what_the_deciders_view_rests_on_is_said() -> None:
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
 def test_what_a_size_is_said_to_achieve_fits_together(size: int) -> None:
-    """Karp and Flatt's figure is that of the speed-up beside it: (1/S - 1/m) / (1 - 1/m)."""
+    """The Karp-Flatt metric agrees with the reported speed-up S: (1/S - 1/m) / (1 - 1/m)."""
     model, load = FittedCapacity(), Load(1000, 200_000, 2)
     for now in range(60):
         model.observe(now, reported(sizes(1 + now % 2), load))

@@ -1,4 +1,4 @@
-"""`kittiwake autoscaler plan`: a load in, slices and reasons out."""
+"""`kittiwake autoscaler plan` turns a given load into slice counts, with reasons."""
 
 from __future__ import annotations
 

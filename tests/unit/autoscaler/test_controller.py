@@ -1,4 +1,4 @@
-"""The controller's three sets, failures, an operator's words, and what explain says of it."""
+"""The autoscaler's controller: its three sets, failures, operator commands and `explain` output."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_a_block_of_a_process_whose_clock_was_ahead_lasts_no_longer_than_a_new_o
 
 @pytest.mark.parametrize("ahead_s", [AHEAD_S, -AHEAD_S, 1800.0, -1800.0])
 def test_a_clock_that_is_set_and_set_back_changes_nothing(ahead_s: float) -> None:
-    """All that the autoscaler waits for is in the policy: windows, delays, rates, a season, a failure's pause."""
+    """The policy uses every autoscaler timer: windows, delays, rate limits, a season and failure backoff."""
     behavior = {
         "scale_up": {"policies": [{"type": "replicas", "value": 1, "period_s": 20}]},
         "scale_down": {"stabilization_window_s": 60, "policies": []},

@@ -1,4 +1,4 @@
-"""Cron's five fields: what they mean, day by day, and how a wrong one is refused."""
+"""Five-field cron expressions: which days they match, and errors for invalid ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The order of evaluation, stage by stage, and what holds a decision back altogether."""
+"""The decider's evaluation stages in order, and the conditions that block a scaling decision."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def only(decision: Decision, name: str = "matcher") -> LayerDecision:
 
 
 def stages(decision: Decision, name: str = "matcher") -> dict[str, tuple[float, str | None]]:
-    """By name of the stage: what it left, and the word if it held something back."""
+    """Map each stage's name to its output value and, if it limited the decision, the reason."""
     return {stage.name: (stage.after, stage.blocked) for stage in only(decision, name).stages}
 
 
@@ -114,7 +114,7 @@ def test_a_forecast_only_raises() -> None:
 
 
 def test_a_forecast_that_stays_within_the_band_raises_nothing() -> None:
-    """What steady noise is now and then taken for, a trend of a few percent, is no reason to size to the target."""
+    """Noise can look like a trend of a few percent, which must not trigger a resize to the target."""
     section = layer({"type": "utilization", "target": 0.5, "min": 0.3, "max": 0.7})
     row = seen({"matcher": 2}, busy={"matcher": 0.6}, publications_per_s=100.0)
     made = policy(layers={"matcher": section})
@@ -183,7 +183,7 @@ def node(host: str = "a", cores: float = 2.0, busy: float | None = 1.95, slices:
 def test_load_grows_no_further_than_a_node_has_room(
     nodes: list[NodeSignals], targets_: dict[str, int], why: str
 ) -> None:
-    """By their own time the slices are busy for 2.1 cores, of as many as there may be."""
+    """The slices' own busy times add up to 2.1 cores, whatever the number of available cores."""
     row = msgspec.structs.replace(on_cores(99.0, {"matcher": 0.9}), nodes=tuple(nodes))
     decision = decider(policy()).decide(0, row)
     assert decision.targets == targets_
@@ -330,7 +330,8 @@ def test_missing_signals_never_shrink_and_lead_to_the_fallback() -> None:
     rows = [made.decide(at, seen({"matcher": 2})).targets for at in range(3)]
     assert rows == [{}, {}, {"matcher": 4}]
     decision = decider(policy()).decide(0, seen({"matcher": 20}))
-    assert (decision.targets, only(decision).missing) == ({}, ("utilization",))  # above max_replicas, and yet
+    # no change, even though the size exceeds max_replicas
+    assert (decision.targets, only(decision).missing) == ({}, ("utilization",))
     assert "never fewer while signals are missing" in only(decision).why_not_less
 
 

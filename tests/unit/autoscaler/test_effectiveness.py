@@ -1,4 +1,4 @@
-"""Growth that brought nothing: found out, blocked, each time for longer, and forgotten where it says nothing now."""
+"""Ineffective scale-ups are detected and blocked with increasing backoff, until the evidence is out of date."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def only(decision: Decision, name: str = "matcher") -> LayerDecision:
 
 
 def stages(decision: Decision, name: str = "matcher") -> dict[str, tuple[float, str | None]]:
-    """By name of the stage: what it left, and the word if it held something back."""
+    """Map each stage's name to its output value and, if it limited the decision, the reason."""
     return {stage.name: (stage.after, stage.blocked) for stage in only(decision, name).stages}
 
 
@@ -63,7 +63,7 @@ def test_growth_that_brought_what_was_promised_is_not_blocked() -> None:
 
 
 def test_growth_of_a_layer_that_is_still_too_small_is_not_judged() -> None:
-    """Busy all the time before and after, while more and more waits: that says nothing of what was gained."""
+    """A layer that is saturated before and after a scale-up, with a growing backlog, gives no measure of the gain."""
     made = decider(policy(guards={"warmup_s": 0, "min_gain": 0.1, "block_s": 100}))
 
     def at(size: int, waiting: int) -> Signals:
@@ -77,7 +77,7 @@ def test_growth_of_a_layer_that_is_still_too_small_is_not_judged() -> None:
 
 
 class InVain:
-    """A cluster whose busiest matcher is as busy at any size. growths: (second, size before)."""
+    """A cluster in which scaling out never relieves the busiest matcher. growths: (second, previous size)."""
 
     def __init__(self, *, rate: float = 100.0, held: int | None = None, **parts: Any) -> None:
         self.made = decider(policy(guards=GUARDS, layers={"matcher": layer(max_replicas=99, **parts)}))
@@ -100,7 +100,7 @@ class InVain:
 
     @property
     def pauses(self) -> list[int]:
-        """Seconds between a growth and the next."""
+        """Return the seconds between successive scale-ups."""
         return [after - before for (before, _), (after, _) in zip(self.growths, self.growths[1:], strict=False)]
 
     @property
@@ -111,7 +111,7 @@ class InVain:
 def test_each_further_growth_in_vain_is_waited_for_twice_as_long_up_to_a_limit() -> None:
     world = InVain()
     world.run(9_000)
-    # Two seconds pass until a growth is judged: its own interval, and the one after it.
+    # Evaluating a scale-up takes two seconds: its own interval and the next.
     assert world.pauses == [102, 202, 402, 802, 1602, 1602, 1602, 1602]
     assert world.notes[2] == (
         "matcher 3 -> 4 gained 0% of what was predicted (min_gain 10%), 3 times in a row: no growth for load for 400 s"
@@ -142,7 +142,7 @@ def test_a_growth_that_gains_ends_the_row() -> None:
 
 @pytest.mark.parametrize(("rate", "said"), [(250.0, "250"), (40.0, "40")])
 def test_a_row_ends_where_the_load_is_another(rate: float, said: str) -> None:
-    """Then the first block alone counts, and the next growth in vain is a first one."""
+    """After a load change only the first block applies, and the backoff restarts at the next ineffective scale-up."""
     world = InVain()
     world.run(150)
     assert world.times == 2
@@ -175,7 +175,7 @@ def test_a_row_ends_with_other_subscriptions() -> None:
 
 @pytest.mark.parametrize(("size", "said"), [(2, "it has shrunk from 3 to 2"), (6, "there are 6, and 3 were then")])
 def test_a_row_ends_where_the_size_is_another(size: int, said: str) -> None:
-    """An operator's, say."""
+    """For example, an operator has resized the layer."""
     world = InVain()
     world.run(150)
     assert (world.size, world.times) == (3, 2)
@@ -196,7 +196,7 @@ def test_what_was_learned_elsewhere_does_not_shorten_the_first_block() -> None:
 
 
 def overloaded(size: int, done: float, waiting: int) -> Signals:
-    """Copies that are busy all the time and together get so many publications a second done."""
+    """Return signals of saturated matcher copies that together process `done` publications per second."""
     rows = seen({"matcher": size}, busy={"matcher": 1.0}, backlog={"matcher": waiting}, publications_per_s=5000.0)
     slices = tuple(
         msgspec.structs.replace(one, publications_per_s=done / size) if one.layer == "matcher" else one
@@ -212,7 +212,7 @@ def grown_while_overloaded(made: Decider, after: float) -> list[str]:
 
 
 def test_an_overloaded_layer_is_judged_by_what_it_gets_done() -> None:
-    """Four that share two full cores do no more than two of them."""
+    """Four slices on two saturated cores have no more throughput than two slices."""
     made = decider(policy(guards=GUARDS))
     assert grown_while_overloaded(made, 1040.0) == [
         "matcher 2 -> 4 gained 4% of what was predicted (min_gain 10%): no growth for load for 100 s"
@@ -223,7 +223,7 @@ def test_an_overloaded_layer_is_judged_by_what_it_gets_done() -> None:
 
 
 def test_growth_that_can_never_be_judged_is_not_waited_for() -> None:
-    """It was not overloaded, and is: that says nothing of the gain, and it has no time to lose."""
+    """The layer became overloaded after the scale-up, so the gain cannot be measured and scaling must not wait."""
     made = decider(policy(guards=GUARDS, look_back_period_s=30))
     calm = seen({"matcher": 2}, busy={"matcher": 0.8}, publications_per_s=1000.0)
     assert made.decide(0, calm).targets == {"matcher": 4}

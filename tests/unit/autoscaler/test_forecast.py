@@ -1,4 +1,4 @@
-"""Forecasts of the publication rate, and the schedule's floors."""
+"""Publication rate forecasts and scheduled minimum sizes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DAY = 86_400.0
 
 
 def daily(at_s: float) -> float:
-    """A morning peak on a low night: 100 to 1,000."""
+    """Return a daily load curve that rises from 100 at night to a morning peak of 1,000."""
     return 100 + 900 * math.exp(-(((at_s % DAY) / 3600 - 8) ** 2) / 4)
 
 
@@ -167,7 +167,7 @@ def test_what_cannot_be_scheduled_is_refused() -> None:
 
 @pytest.mark.parametrize("step_s", [1.0, 5.0])
 def test_noise_is_no_trend_however_few_points_there_are(step_s: float) -> None:
-    """Twenty or five points, and 20,000 looks at them: with five an error that looks small is one by chance."""
+    """Run 20,000 trials with twenty or five points. With five, the estimated error can be small by chance."""
     source, linear, seen = random.Random(3), Linear(20.0), 0
     for step in range(20_000):
         linear.add(step * step_s, 100 * source.gauss(1, 0.05))

@@ -38,7 +38,7 @@ def made_with(*triggers, capacity=None, guards=None, cost=None, **section):
 
 
 def decided(row, *triggers, **parts):
-    """Return the grid that is asked for, None if the matchers stay."""
+    """Return the requested matcher grid, or None if it is unchanged."""
     decision = made_with(*triggers, **parts).decide(0, row)
     assert decision.targets == ({} if decision.grid is None else {"matcher": decision.grid.size})
     return decision.grid

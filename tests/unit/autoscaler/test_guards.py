@@ -1,4 +1,4 @@
-"""Each guard of the autoscaler, switched on and off; what is not known never stops it, whichever value it is."""
+"""Each autoscaler guard, enabled and disabled. A missing value never blocks the autoscaler."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CARRY = (100, 200, 300, 400)
 
 
 def sizes(row: Callable[[int, int], Signals], seconds: int, **guards: Any) -> list[int]:
-    """Return how many matchers there are at the end of each second; `row` says what is seen, by second and size."""
+    """Return the matcher count after each second. `row(second, size)` supplies the signals."""
     made = decider(policy(guards=OFF | guards), Knowing(*CARRY) if "catch_up_s" in guards else None)
     size, found = row(0, 0).sizes["matcher"], []
     for at in range(seconds):
@@ -50,7 +50,7 @@ def peaks(at: int, size: int) -> Signals:
 
 
 def waiting(_: int, size: int) -> Signals:
-    """Slices that could be fewer, were it not for what waits for them."""
+    """Return signals of slices that could be scaled in, except that they have a backlog."""
     return matchers(0.1, size or 4, backlog={"matcher": 500}, held={"matcher": 1})
 
 
@@ -85,9 +85,9 @@ def test_every_guard_that_can_be_switched_off_is_tried_above() -> None:
     ("decided", "room"),
     [
         ({}, 3),
-        ({"matcher": 2}, 3),  # decided, and stays as it is
+        ({"matcher": 2}, 3),  # already decided, so unchanged
         ({"matcher": 2, "access_point": 1, "connection_point": 1}, 3),
-        ({"matcher": 1}, 3),  # a slice that ends makes no room yet
+        ({"matcher": 1}, 3),  # a stopping slice frees no capacity yet
         ({"matcher": 3}, 2),
         ({"matcher": 3, "access_point": 2, "connection_point": 1}, 1),
         ({"matcher": 9}, 0),
@@ -108,7 +108,7 @@ def test_of_the_free_cores_only_those_are_taken_that_other_layers_grow_by(
 
 
 def overloaded(size: int, done: float) -> Signals:
-    """Slices that are busy all the time, with a queue, each of which gets so many publications a second done."""
+    """Return signals of saturated slices with a backlog, each processing `done` publications per second."""
     busy, backlog = dict.fromkeys(LAYERS, 1.0), dict.fromkeys(LAYERS, 90_000)
     rows = seen(dict.fromkeys(LAYERS, size), busy=busy, backlog=backlog, publications_per_s=5000.0)
     slices = tuple(msgspec.structs.replace(one, publications_per_s=done) for one in rows.slices)
@@ -123,7 +123,7 @@ VALUES = [
 @pytest.mark.parametrize("silent", [*VALUES, "publications_per_s of the cluster", "all"])
 @pytest.mark.parametrize("slots", [{0}, {0, 1, 2, 3}])
 def test_a_growth_under_overload_can_be_judged_without_any_of_the_signals(silent: str, slots: set[int]) -> None:
-    """Whatever is not heard of afterwards, of one slice or of all, there is a decision, and nothing shrinks."""
+    """Whichever signals go missing, for one slice or all, the decider still decides and never scales in."""
     made = decider(policy(guards=OFF | {"min_gain": 0.1, "block_s": 9}, layers=dict.fromkeys(LAYERS, layer())))
     first = made.decide(0.0, overloaded(2, 1000.0))
     assert first.targets == {"matcher": 4, "access_point": 4, "exit_point": 4, "connection_point": 3}

@@ -1,4 +1,4 @@
-"""From reports to signals: differences by interval, whoever restarts, comes late or says nothing."""
+"""Turning slice reports into per-interval signals, despite restarts and late or missing reports."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SIZES = {CONNECTION_POINT: 1, ACCESS_POINT: 1, MATCHER: 2, EXIT_POINT: 1}
 
 
 def histogram(**counts: int) -> list[int]:
-    """Return counts by bucket, `b3=5` for five in the fourth, and behind them a sum."""
+    """Return bucket counts followed by a sum; `b3=5` puts five samples in the fourth bucket."""
     state = [0] * BUCKETS
     for name, count in counts.items():
         state[int(name[1:])] = count
@@ -35,7 +35,7 @@ def report(at_ms: int, **counters: int) -> Report:
 
 
 def observed(now_ms: int, incarnation: int = 1, **reports: Report) -> Observed:
-    """Return what is known: reports by door, access, m0, m1, exit."""
+    """Return an observation from reports keyed by door (the connection point), access, m0, m1 and exit."""
     named = {"door": DOOR, "access": ACCESS, "m0": M0, "m1": M1, "exit": EXIT}
     slices = {peer: Slice(incarnation, reports.get(name)) for name, peer in named.items()}
     return Observed(now_ms, 4, SIZES, False, slices)
@@ -212,7 +212,7 @@ def test_the_time_that_an_operation_took_is_told_once() -> None:
 
 
 def on(second: int, busy_ms: int | None, cpu_ms: int = 0, cores: int = 2) -> Report:
-    """Return the report of a second: for how long the node and the slice's own process have been busy until then."""
+    """Return the report at `second`, with the cumulative busy time of the node and of the slice's process."""
     node = None if busy_ms is None else (1000 * busy_ms, cores)
     return Report(1000 * second, {"useful_us": 0, "cpu_us": 1000 * cpu_ms}, {}, [], None, node=node)
 
@@ -226,7 +226,7 @@ TWO = {DOOR: "a", ACCESS: "a", M0: "b"}
 
 
 def nodes_of(first: dict[Peer, Report], second: dict[Peer, Report], **cores: float) -> tuple[NodeSignals, ...]:
-    """Return the nodes of the second of two intervals."""
+    """Observe two intervals and return the node signals of the second."""
     observer = Observer(1000)
     assert observer.signals(placed(1000, TWO, first)).nodes == (), "an interval has two ends"
     return observer.signals(placed(2000, TWO, second), cores=cores or None).nodes

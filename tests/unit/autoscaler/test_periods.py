@@ -1,4 +1,4 @@
-"""Excluded periods: days, times over midnight, time zones."""
+"""Excluded periods: weekdays, ranges that span midnight, and time zones."""
 
 from __future__ import annotations
 

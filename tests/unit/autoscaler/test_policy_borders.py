@@ -1,4 +1,4 @@
-"""Where a scaling policy's values touch each other: the last that is allowed is, and the first beyond it is not."""
+"""Boundary values of scaling policies: the last valid value is accepted, and the next one is rejected."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ RATIO = {"type": "ratio", "one_per": 4}
 
 
 def complaints(*changes: tuple[str, Any]) -> list[str]:
-    """Return the keys that are complained of, once these values are put into BASE."""
+    """Apply these changes to BASE and return the keys that fail validation."""
     document = copy.deepcopy(BASE)
     for key, value in changes:
         *path, last = (int(step) if step.isdecimal() else step for step in key.split("."))
@@ -84,7 +84,7 @@ def test_the_policy_that_all_this_changes_is_right() -> None:
         (TRIGGERS, [USE, SLO], [SLO], TRIGGERS),
         (TRIGGERS, [USE, SLO], [USE, SLO | {"name": "late"}], f"{TRIGGERS}.1.name"),
         (TRIGGERS, [RATIO | {"of": "exit_point"}], [RATIO | {"of": "matcher"}], f"{TRIGGERS}.0.of"),
-        (OTHERS, [SLO], [USE, SPLIT], f"{OTHERS}.1.type"),  # of a size that is fixed an objective does no harm
+        (OTHERS, [SLO], [USE, SPLIT], f"{OTHERS}.1.type"),  # an objective is harmless on a fixed-size layer
         (OTHERS, [RESIDENT], [HELD], f"{OTHERS}.0.metric"),
         ("layers.connection_point.triggers", [RESIDENT], [HELD], "layers.connection_point.triggers.0.metric"),
         ("cost.budget_per_hour", 7, 6.9, ""),

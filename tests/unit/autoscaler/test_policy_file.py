@@ -1,4 +1,4 @@
-"""Scaling policies from YAML: what is wrong is told with file, line, key and what is allowed."""
+"""Loading scaling policies from YAML: errors name the file, line, key and allowed values."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ forecast: {method: linear, horizon: 90s}
 
 
 def problems(text: str) -> list[tuple[int, str, str]]:
-    """What is found, as (line, key, text)."""
+    """Return the policy's validation errors as (line, key, text)."""
     with pytest.raises(PolicyFileError) as caught:
         policy_of(text.encode(), "p.yaml")
     return [tuple(one) for one in caught.value.problems]  # type: ignore[misc]

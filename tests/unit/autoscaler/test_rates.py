@@ -1,4 +1,4 @@
-"""Stabilisation, delay and rates, as Ray Serve and the HorizontalPodAutoscaler have them."""
+"""Stabilisation windows, scaling delays and rate limits, as in Ray Serve and the HorizontalPodAutoscaler."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def made(up: dict[str, Any] | None = None, down: dict[str, Any] | None = None, *
 def test_shrinking_takes_the_highest_target_of_its_window() -> None:
     one = Stabilization(made(down={"stabilization_window_s": 30}))
     assert [one.apply(at, 5, target) for at, target in ((0, 2), (10, 4), (20, 3), (29.9, 2))] == [5, 5, 5, 5]
-    assert one.apply(30, 5, 2) == 4  # the size at the beginning counts as wanted
+    assert one.apply(30, 5, 2) == 4  # the initial size counts as a recommendation
     assert one.apply(40, 4, 2) == 3
     assert one.apply(50, 4, 2) == 2
 
@@ -50,9 +50,9 @@ def test_a_decision_must_hold_in_one_direction() -> None:
     assert one.apply(0, 2, 3) == (2, 10)
     assert one.apply(9, 2, 5) == (2, 1)
     assert one.apply(10, 2, 4) == (4, 0)
-    assert one.apply(11, 2, 2) == (2, 0)  # a break begins anew
+    assert one.apply(11, 2, 2) == (2, 0)  # an interruption restarts the delay
     assert one.apply(12, 2, 4) == (2, 10)
-    assert one.apply(13, 2, 1) == (2, 20)  # so does the other direction
+    assert one.apply(13, 2, 1) == (2, 20)  # a change of direction also restarts the delay
     assert one.apply(33, 2, 1) == (1, 0)
     one.reset()
     assert one.apply(34, 2, 1) == (2, 20)
@@ -109,7 +109,7 @@ def test_a_percentage_rounds_as_the_horizontal_pod_autoscaler_does(size: int, do
 
 
 def followed(peaks: Peaks, targets: list[tuple[float, int]], size: int) -> list[tuple[float, int]]:
-    """Do at once what comes out; return the changes."""
+    """Apply each resulting size immediately; return the size changes."""
     one = Stabilization(made(down={"stabilization_window_s": 100}), peaks)
     changes = []
     for at, target in targets:
@@ -122,7 +122,7 @@ def followed(peaks: Peaks, targets: list[tuple[float, int]], size: int) -> list[
 
 
 def spikes(until: int, every: int = 600) -> list[tuple[float, int]]:
-    """A target of 5 in the first 20 s of each ten minutes, else for 2; each ten seconds."""
+    """Return a target every 10 s: 5 for the first 20 s of each period of `every` seconds, otherwise 2."""
     return [(float(at), 5 if at % every < 20 else 2) for at in range(0, until, 10)]
 
 
@@ -163,7 +163,7 @@ def test_growth_beyond_what_there_was_takes_nothing_back() -> None:
 
 
 def test_a_size_that_was_only_there_was_not_needed() -> None:
-    """A cluster that begins large and idle shrinks; growing again later is no peak that recurs."""
+    """A cluster that starts large and idle scales in; a later scale-up does not count as a recurring peak."""
     peaks = Peaks(3600)
     idle = [(float(at), 2) for at in range(0, 600, 10)]
     assert followed(peaks, [*idle, (600, 5)], 5) == [(100, 2), (600, 5)]
@@ -174,7 +174,7 @@ def test_a_size_that_was_only_there_was_not_needed() -> None:
 
 
 def fed(rise: Rise, rates: Sequence[float | None]) -> list[int]:
-    """Feed a rate a second; return when a rise was seen."""
+    """Feed one rate per second; return the seconds at which a rise was detected."""
     seen = []
     for at, rate in enumerate(rates):
         rise.add(at, rate)
@@ -184,7 +184,7 @@ def fed(rise: Rise, rates: Sequence[float | None]) -> list[int]:
 
 
 def test_a_rise_is_above_all_that_was_seen_before() -> None:
-    """It lasts until there is a rate as high that is older than the look-back."""
+    """A rise lasts until an equally high rate is older than the look-back period."""
     ramp = [100.0] * 30 + [100.0 + 20 * step for step in range(5)] + [200.0] * 30
     assert fed(Rise(60, 10), ramp) == list(range(34, 43))
     assert fed(Rise(60, 10), [100.0] * 30 + [1000.0] * 60) == list(range(31, 41))

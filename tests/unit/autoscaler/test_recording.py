@@ -1,4 +1,4 @@
-"""Recorded signals: what is written is read again, what is broken is named, and a folder stays within its bounds."""
+"""Signal recordings: round trips, errors for corrupt files, and limits on the directory's size."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from autoscaler.inputs.signals import BUCKETS, LAYERS, NodeSignals, Signals, Sli
 
 
 def some(source: random.Random) -> Signals:
-    """Return any signals, with holes."""
+    """Return random signals with some values missing."""
 
     def maybe(value: float) -> float | None:
         return None if source.random() < 0.3 else value
@@ -193,7 +193,7 @@ def test_a_column_that_is_not_known_is_passed_over(tmp_path: Path) -> None:
 
 
 def read_with(path: Path, place: int, column: str, value: object) -> str:
-    """Write a recording with this value in one of its rows; return what is said against it, "" if it is read."""
+    """Write a recording with `value` in one row; return the error from reading it, or "" if there is none."""
     rows = list(rows_of(1.0, some(random.Random(3))))
     rows[place][column] = value
     nullable = pa.schema([field.with_nullable(True) for field in SCHEMA], metadata=SCHEMA.metadata)

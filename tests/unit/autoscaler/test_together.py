@@ -1,4 +1,4 @@
-"""Layers that depend on each other's sizes: one decision, one transition."""
+"""Layers whose sizes depend on each other are scaled in one decision and one transition."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def only(decision: Decision, name: str) -> LayerDecision:
 
 
 class Answers(Unknowing):
-    """Exit points alone are known: a tenth of their time for each matcher, shared."""
+    """A capacity model of exit points only: each matcher adds 0.2 utilization, divided among the exit points."""
 
     def predict(self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> Any:
         if layer != "exit_point":
@@ -65,14 +65,14 @@ def test_exit_points_by_load_are_sized_for_the_matchers_that_come() -> None:
 
 
 def test_load_of_ones_own_waits_for_ones_own_delay() -> None:
-    """Exit points are too busy with or without the matchers' growth: no reason to skip their delay."""
+    """The exit points are overloaded whether or not the matchers scale out, so their own delay still applies."""
     layers = {"matcher": layer(), "exit_point": layer(upscale_delay_s=30)}
     row = seen({"matcher": 2}, busy={"matcher": 0.9, "exit_point": 0.9})
     assert decider(policy(layers=layers)).decide(0, row).targets == {"matcher": 4}
 
 
 def test_a_floor_does_not_wait_for_a_delay_of_ones_own_load() -> None:
-    """Two exit points would be right for their own load as well, which they have not had for long enough."""
+    """The exit points' own load also calls for two, but has not lasted through their delay yet."""
     layers = {
         "matcher": layer(),
         "exit_point": layer({"type": "utilization", "target": 0.5}, RATIO, upscale_delay_s=30),
@@ -126,7 +126,7 @@ def test_room_is_shared_so_that_floors_hold(room: int | None, expected: dict[str
     sizes = {"connection_point": 1, "access_point": 1, "matcher": 3, "exit_point": 1}
     floor = Floor("exit_point", "matcher", 4)
     targets, cut = affordable(Disruption(), room, sizes, {"matcher": 6, "exit_point": 2}, [floor])
-    if room == 2:  # what is left over is not wasted: the exit point comes first then
+    if room == 2:  # the remaining capacity goes to the exit point
         expected = expected | {"exit_point": 2}
     assert targets == expected
     assert (cut == {}) == (room is None)
@@ -142,7 +142,7 @@ def test_floors_take_part_in_the_budget_of_disruption() -> None:
 
 
 def test_growth_beside_others_is_judged_by_what_was_promised_beside_them() -> None:
-    """More exit points beside twice the matchers are nearly as busy as before, and have not been in vain."""
+    """With twice the matchers, added exit points are nearly as busy as before, yet the scale-up was effective."""
     own = {"type": "utilization", "target": 0.3, "min": 0.1, "max": 0.35}
     layers = {"matcher": layer(), "exit_point": layer(own)}
     made = decider(policy(layers=layers, guards={"warmup_s": 0, "min_gain": 0.5, "block_s": 100}), Answers())

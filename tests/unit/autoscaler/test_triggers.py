@@ -30,7 +30,7 @@ def proposal(
     decided: dict[str, int] | None = None,
     **parts: Any,
 ) -> Proposal:
-    """What the trigger says after these intervals, one a second."""
+    """Return the trigger's proposal after these one-second intervals."""
     policy = msgspec.convert(layer(trigger, **parts), LayerPolicy)
     history = History(look_back_s, 600)
     for at, row in enumerate(rows):
@@ -67,7 +67,8 @@ def test_utilization_without_min_and_max_takes_the_tolerance() -> None:
 def test_the_model_sizes_when_it_knows() -> None:
     known = Knowing(1000, 1900, 2700, 3400)
     row = seen({"matcher": 2}, busy={"matcher": 0.85}, publications_per_s=1600.0, held={"matcher": 10})
-    assert proposal(UTILIZATION, row, capacity=known).wanted == 3  # 1600 / 2700 = 0.59; by ratio it were 2.83
+    # 1600 / 2700 = 0.59; proportional scaling would give 2.83
+    assert proposal(UTILIZATION, row, capacity=known).wanted == 3
     low = seen({"matcher": 4}, busy={"matcher": 0.2}, publications_per_s=600.0, held={"matcher": 10})
     assert proposal(UTILIZATION, low, capacity=known).wanted == 1
     unheard = seen({"matcher": 2}, busy={"matcher": 0.85}, publications_per_s=1600.0)
@@ -169,14 +170,14 @@ SPLIT = {"type": "split_merge", "split_above_ms": 4, "merge_below_ms": 1, "windo
 
 
 def risen(*rates: float, busy: float = 1.0, waiting: int = 0, **parts: Any) -> list[Signals]:
-    """Ten intervals of 100 publications a second, and then these."""
+    """Return ten intervals at 100 publications per second, followed by intervals at `rates`."""
     calm = seen({"matcher": 2}, busy={"matcher": 0.1}, backlog={"matcher": 0}, publications_per_s=100.0, **parts)
     late = {"busy": {"matcher": busy}, "backlog": {"matcher": waiting}}
     return [calm] * 10 + [seen({"matcher": 2}, publications_per_s=rate, **late, **parts) for rate in rates]
 
 
 def test_a_steep_rise_is_sized_by_what_is_seen_of_late() -> None:
-    """Its mean would have it grow a little now, and again after each transition."""
+    """Sizing by the mean would add too little now, and scale again after each transition."""
     found = proposal(UTILIZATION, *risen(1000.0, 1000.0))
     assert found.wanted == pytest.approx(2 * (0.25 * 4) / 0.6)
     assert found.reason == "busiest matcher 100%, target 60%; 1,000 publications/s recently, 4 times the mean"
@@ -194,7 +195,7 @@ def test_one_interval_is_no_rise_and_neither_is_noise() -> None:
 
 
 def test_an_objective_that_burns_waits_a_moment_while_it_shows_how_far_the_load_rises() -> None:
-    """One more slice is a transition of its own, during which what is needed cannot be started."""
+    """Adding one slice at once would start a transition that blocks the larger scale-up that is needed."""
     slo = {"type": "slo", "name": "delay"}
     first = proposal(slo, *risen(1000.0, waiting=100), level=BURNING)
     assert (first.wanted, first.reason.rpartition("; ")[2]) == (
@@ -206,13 +207,13 @@ def test_an_objective_that_burns_waits_a_moment_while_it_shows_how_far_the_load_
 
 
 def doors(*shares: float | None, waiting: int = 0) -> Signals:
-    """Connection points that are so busy."""
+    """Return signals of connection points with these utilizations."""
     sizes = {"connection_point": len(shares)}
     return seen(sizes, busy={"connection_point": list(shares)}, backlog={"connection_point": waiting})
 
 
 def test_connection_points_grow_by_one_and_only_when_who_connects_finds_none_with_room() -> None:
-    """Who is connected stays: more of them take nothing off the busiest."""
+    """Existing clients stay connected, so more connection points do not relieve the busiest one."""
     whole = proposal(UTILIZATION, doors(1.0, 1.0, 0.85), of="connection_point")
     assert whole.wanted == 4, "not 5, as for a layer whose work is shared anew"
     assert whole.reason.endswith("; existing clients do not move, so one more is added for new clients")
@@ -280,7 +281,7 @@ BAND = {"type": "utilization", "target": 0.6, "min": 0.4, "max": 0.75}
 
 
 def near(*shares: float) -> Proposal:
-    """History looks back over two seconds here, and over sixty to tell what is steady from noise."""
+    """Evaluate with a 2 s look-back, and a 60 s window for separating steady load from noise."""
     return proposal(BAND, *(seen({"matcher": 2}, busy={"matcher": share}) for share in shares), look_back_s=2)
 
 
@@ -299,7 +300,7 @@ def test_what_is_far_outside_of_the_band_counts_at_once() -> None:
 
 
 def test_noise_at_the_edge_of_the_band_changes_nothing() -> None:
-    """Two percent below the edge, and as much noise in what is looked back over: one look in six is above."""
+    """The mean is 2 % below the band's edge, with 2 % noise, so one evaluation in six is above the edge."""
     source, history = Random(5), History(5.0, 6.0)
     policy = msgspec.convert(layer(BAND), LayerPolicy)
     crossed = 0

@@ -1,4 +1,4 @@
-"""The benchmark of the autoscaler: its patterns, its figures, its command line; without a cluster."""
+"""The autoscaler benchmark's load patterns, results and command line, tested without a cluster."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def sizes(**counts: int) -> dict[str, int]:
 
 
 def a_run(**parts: Any) -> PolicyRun:
-    """Ten publications, one a second from 100 on, to one client; 20 ms each but the fourth, which took 0.5 s."""
+    """Return a run of ten publications to one client, one per second from 100 s; 20 ms latency, the fourth 0.5 s."""
     due = 100 + np.arange(10.0)
     late = np.full(10, 0.02)
     late[3] = 0.5
@@ -191,7 +191,7 @@ def test_sizes_follow_the_operations() -> None:
 
 
 class Changing:
-    """An admin of a cluster that grows, is still shrinking when it is asked again, and then has shrunk."""
+    """A fake admin whose successive replies show a cluster grown, still shrinking, and then shrunk."""
 
     def __init__(self) -> None:
         grown = {"state": "done", "started_ms": 5000, "duration_ms": 1500, "wanted": {"matcher": [0, 1]}}
@@ -253,7 +253,7 @@ def test_the_configurations_policy_is_run_unless_another_is_named() -> None:
 
 
 def test_the_first_reaction_is_the_first_growth_and_what_asked_for_it_is_told() -> None:
-    """A cluster that begins too large shrinks first; that is no reaction to the load."""
+    """An oversized cluster scales in first, which does not count as a reaction to the load."""
     run = a_run(sizes=[(100.0, sizes(matcher=3)), (102.0, sizes()), (106.0, sizes(matcher=2))])
     assert autoscale_report.first_reaction_s(run) == 6
     assert autoscale_report.first_reaction_s(a_run(sizes=[(100.0, sizes(matcher=3)), (102.0, sizes())])) == 0

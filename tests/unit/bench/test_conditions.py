@@ -1,4 +1,4 @@
-"""The benchmark of shared rules runs at a small size, and sharing does not change how much is told."""
+"""The shared-rules benchmark runs at a small size, and sharing does not change the notification count."""
 
 from __future__ import annotations
 

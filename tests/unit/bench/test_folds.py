@@ -1,4 +1,4 @@
-"""The benchmark of folds runs at a small size, and each rule tells something of its readings."""
+"""The folds benchmark runs at a small size, and every rule emits notifications."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The history's benchmark at a small size."""
+"""The history benchmark runs at a small size."""
 
 import json
 

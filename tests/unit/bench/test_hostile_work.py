@@ -1,4 +1,4 @@
-"""The benchmark of hostile clients in one process runs, and those who ignore their credit are sent off."""
+"""The in-process hostile-client benchmark runs, and clients that exceed their credit are disconnected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benchmarks of overload and of slow subscribers: their figures, without a cluster."""
+"""Result calculations of the overload and slow-subscriber benchmarks, tested without a cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from bench.slow.command import Part
 
 
 def batches(rows: list[tuple[int, int, int, float, float]]) -> Batches:
-    """From rows of (publisher, first round, count, due, acknowledged)."""
+    """Build batches from rows of (publisher, first round, count, due time, acknowledgement time)."""
     columns = zip(*rows, strict=True)
     return Batches(*(array(code, values).tobytes() for code, values in zip("HQIdd", columns, strict=True)))
 
@@ -40,7 +40,7 @@ def test_batches_of_each_publisher_become_publications_by_number() -> None:
         ([0.5, 0.01, 0.5, 0.01], 3.0),
         ([0.01, 0.01, 0.01, 0.5], None),
         ([0.01, math.inf, 0.01, 0.01], 2.0),
-        ([0.029, 0.031, 0.01, 0.01], 2.0),  # 20 ms more than the calm 10
+        ([0.029, 0.031, 0.01, 0.01], 2.0),  # 20 ms above the baseline of 10 ms
     ],
 )
 def test_it_is_normal_when_every_further_second_is(delays: list[float], normal: float | None) -> None:
@@ -89,7 +89,7 @@ def test_what_a_slow_one_neither_got_nor_was_told_about_is_counted() -> None:
 
 
 def log(*arrivals: float) -> Log:
-    """One subscriber's, of publications 0, 1 ... of two publishers."""
+    """Return one subscriber's log of publications 0, 1, ... from two publishers."""
     places = range(len(arrivals))
     return Log(
         array("H", [place % 2 for place in places]).tobytes(),

@@ -1,4 +1,4 @@
-"""The matching benchmark runs at a small size, its engines agree, and its workloads are what they say."""
+"""The matching benchmark runs at a small size, its engines agree, and its workloads fit their descriptions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benchmark of MQTT's packets runs at a small size, and both sides read the same."""
+"""The MQTT codec benchmark runs at a small size, and both codecs decode the same packets."""
 
 from __future__ import annotations
 

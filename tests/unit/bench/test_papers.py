@@ -1,4 +1,4 @@
-"""The papers' algorithms follow their worked examples and find what the index finds."""
+"""The papers' algorithms reproduce their worked examples and return the same matches as the index."""
 
 import json
 import random

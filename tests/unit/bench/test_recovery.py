@@ -1,4 +1,4 @@
-"""The benchmark of recovery: its counts, its figures, whom it hits; without a cluster."""
+"""The recovery benchmark's counts, results and choice of process to kill, tested without a cluster."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ EXPECTED = Expected(2, np.array([0, 1, 1, 2, 2, 2, 3]), np.array([0, 0, 0]))
 
 
 def log(numbers: list[int], redelivered: list[int] | None = None, ids: list[int] | None = None) -> Log:
-    """A subscriber's log: these publications, one subscription each."""
+    """Return a subscriber's log of these publications, each matching one subscription."""
     return Log(
         array("H", [number % PUBLISHERS for number in numbers]).tobytes(),
         array("Q", [number // PUBLISHERS + 1 for number in numbers]).tobytes(),
@@ -60,7 +60,7 @@ def test_what_came_as_it_should_is_not_counted() -> None:
 
 def test_lost_is_what_was_acknowledged_and_did_not_come() -> None:
     counts, examples = count(seen([log([0, 3]), log([2, 5])], 6, unacknowledged=(4,)))
-    assert counts.lost == 1  # publication 1; nobody was promised 4
+    assert counts.lost == 1  # publication 1; publication 4 was never acknowledged
     assert examples == [
         "client 0 did not get publication 1, due 1.000 s after the beginning, acknowledged 1.500 s after the beginning"
     ]
@@ -167,7 +167,7 @@ def test_victims_serve_are_of_the_role_and_are_not_spared() -> None:
 
 @pytest.fixture
 def actor() -> Iterator[subprocess.Popen[bytes]]:
-    """A process that looks like an actor of Ray, and does nothing."""
+    """Yield an idle process that looks like a Ray actor."""
     with subprocess.Popen(["ray::nothing", "60"], executable="/bin/sleep") as process:
         while not is_actor(process.pid):  # Popen may return before the kernel shows its new name
             time.sleep(0.001)
@@ -178,7 +178,7 @@ def actor() -> Iterator[subprocess.Popen[bytes]]:
 def inject(
     document: dict[str, Any], role: str, *, count: int = 1, stop_s: float | None = None, timeout_s: float = 0.3
 ) -> Injector:
-    """Hit a role of a cluster that replaces whoever is gone at once, and whose publishers are always acknowledged."""
+    """Inject a fault into a role of a fake cluster that replaces dead roles at once and always acknowledges."""
     started = {one["pid"]: started_at(one["pid"]) for one in document["members"]}
 
     async def look() -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The benchmark of scaling: its figures, its oracle, its command line; without a cluster."""
+"""The scaling benchmark's results, oracle and command line, tested without a cluster."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ INFINITE = float("inf")
 
 
 def swept(due: list[float], arrival: list[float]) -> list[tuple[float, float]]:
-    """The gaps, from their meaning: walk through time and note since when something has been due and nothing come."""
+    """Compute delivery gaps naively: the periods in which a publication was due and nothing arrived."""
     events = sorted([(time, 0) for time in due] + [(time, 1) for time in arrival])
     found = []
     waiting = 0
@@ -163,7 +163,7 @@ def test_what_is_expected_is_what_the_filters_say() -> None:
     made = workloads.source("geofence", 300, 60, 1)
     conditions = list(made.conditions)
     publications = made.publications()
-    # A box of 2 % matches too seldom for so few.
+    # A 2 % bounding box would match too rarely in such a small sample.
     conditions = [[one for one in each if one[0] in ("gas", "value")] for each in conditions]
     expected = scaling_oracle.expect(publications, [workloads.form(one) for one in conditions], 4)
     filters = [parse(workloads.text(one)) for one in conditions]
@@ -193,7 +193,7 @@ def rows_of(rows: list[tuple[int, float, tuple[int, ...]]]) -> Arrived:
 
 CLIENTS, DISTINCT, TOTAL = 2, 5, 23
 MATCHES = [[(0, 3), (1,)], [(), (2, 4, 5)], [(1,), ()], [(0, 1, 2), (0,)], [(), ()]]
-"""By distinct publication and client."""
+"""The matching filters, indexed by distinct publication and then by client."""
 
 
 def world() -> Expected:
@@ -295,7 +295,7 @@ def churn_of(*rows: tuple[Any, ...]) -> Churned:
 def judged(
     churn: Churned, rows: list[tuple[int, float, tuple[int, ...]]], window: tuple[float, float] = (-1.0, 100.0)
 ) -> Verdict:
-    """Publication n is handed over at n and matched at n + 0.5; filter 0 matches all but each fifth one."""
+    """Publication n is sent at time n and matched at n + 0.5; filter 0 matches all but every fifth publication."""
     handed = np.arange(TOTAL, dtype=np.float64)
     matches = [np.array([0, 1, 2, 3])]
     return scaling_oracle.check_churned(churn, [rows_of(rows)], matches, DISTINCT, handed, handed + 0.5, window)
@@ -306,7 +306,7 @@ def got(numbers: list[int], id: int = 7) -> list[tuple[int, float, tuple[int, ..
 
 
 SUBSCRIBED = subscribed(7, asked=2.0, acked=5.2, closing=12.2, closed=15.2)
-"""Publications 2 to 5 may come, 6 to 11 must, 12 to 15 may, and no other; of 4, 9, 14 nothing matches."""
+"""Publications 6 to 11 must arrive; 2 to 5 and 12 to 15 are optional. 4, 9 and 14 match no filter."""
 
 
 def test_a_churned_subscription_gets_what_it_must() -> None:
@@ -430,7 +430,7 @@ def test_what_is_wrong_when_all_clients_have_gone_is_said() -> None:
 def test_what_others_print_is_not_among_the_json(
     figures: dict[str, Any], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Ray does, where a process is ended: who reads the result would find none."""
+    """Ray prints a message when a process is killed, which would corrupt the result for its reader."""
 
     async def drive(*arguments: Any) -> tuple[None, list[Observed]]:
         print("a worker died")

@@ -68,7 +68,7 @@ def notify(*rows):
 
 
 def check(*received, acknowledged=FRAME):
-    """Publication 1 matches the filters 0 and 2, and publication 3 the filter 1."""
+    """Check deliveries, given that publication 1 matches filters 0 and 2, and publication 3 matches filter 1."""
     load = Load([b""] * 3, [b"%d" % at for at in range(FRAME)], pack(UINT32, [1, 1, 3]), pack(UINT32, [0, 2, 1]))
     clients = Clients(load, publishers=1, subscribers=1)
     clients.publish(1)

@@ -1,4 +1,4 @@
-"""The throttle gives a process its share, and never leaves it stopped."""
+"""The throttle limits a process to its CPU share and never leaves it suspended."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The benchmark of moving subscribers, small and on a cluster in this process."""
+"""The moving-subscribers benchmark runs at a small size on an in-process cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Authorities and certificates for tests of TLS, made anew in a folder of the test's own."""
+"""Generate certificate authorities and certificates for TLS tests in the test's own directory."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DAY = datetime.timedelta(days=1)
 
 
 class Authority:
-    """A certificate authority. file: its own certificate, which clients are given as `ca`."""
+    """A test certificate authority. `file` is its certificate, which clients pass as `ca`."""
 
     def __init__(self, folder: Path, name: str = "ca", *, key_usage: bool = True) -> None:
         self._folder = folder
@@ -27,7 +27,7 @@ class Authority:
         self.file.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
     def server(self, *hosts: str, expired: bool = False, trusts: Authority | None = None) -> ssl.SSLContext:
-        """Return what a server speaks TLS with. trusts: whose certificates it takes from clients."""
+        """Return a server TLS context. `trusts` is the authority whose client certificates it accepts."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(*self.certificate(*hosts, expired=expired))
         if trusts is not None:
@@ -36,7 +36,7 @@ class Authority:
         return context
 
     def certificate(self, *hosts: str, expired: bool = False, name: str = "server") -> tuple[Path, Path]:
-        """Return the files of a certificate for these host names and addresses, and of its key."""
+        """Issue a certificate for these host names and addresses; return the certificate and key files."""
         key = ec.generate_private_key(ec.SECP256R1())
         names = [_general_name(host) for host in hosts]
         builder = _builder(_named(hosts[0]), self._subject, key, self._key, expired=expired).add_extension(
@@ -73,7 +73,7 @@ def _builder(
     expired: bool = False,
     key_usage: bool = True,
 ) -> x509.CertificateBuilder:
-    """Return a certificate without its signature, with all that strict checks ask for."""
+    """Return an unsigned certificate with everything that strict verification requires."""
     now = datetime.datetime.now(datetime.UTC)
     builder = (
         x509.CertificateBuilder()

@@ -1,4 +1,4 @@
-"""Addresses that the broker names, and how a client gets there."""
+"""How a client reaches the addresses that the broker advertises."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a publication may be, and how an address is read."""
+"""Validation of publication attributes, and parsing of broker addresses."""
 
 from __future__ import annotations
 

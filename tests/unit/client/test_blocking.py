@@ -1,4 +1,4 @@
-"""The blocking twin, and the default connector, against a connection point behind a TCP socket."""
+"""The blocking client and the default connector, tested against a connection point over TCP."""
 
 from __future__ import annotations
 

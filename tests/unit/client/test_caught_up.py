@@ -1,4 +1,4 @@
-"""`Subscription.caught_up`: the end of the valid publications."""
+"""`Subscription.caught_up` signals that all valid (retained) publications have been delivered."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The asyncio shell of the client against a scripted connection point in memory."""
+"""The asyncio client, tested against a scripted in-memory connection point."""
 
 from __future__ import annotations
 
@@ -340,7 +340,7 @@ def test_a_cancelled_publish_is_sent_or_not_and_leaves_no_hole() -> None:
             tasks = [asyncio.create_task(client.publish({"n": n})) for n in range(5)]
             await broker.until(lambda: broker.link.upto == 2)
             await cancelled(tasks[0])  # sent
-            await cancelled(tasks[2])  # has no number
+            await cancelled(tasks[2])  # has no sequence number yet
             broker.link.acknowledge()
             await broker.until(lambda: broker.link.upto == 4)
             broker.link.acknowledge()
@@ -610,7 +610,7 @@ def test_what_comes_again_on_the_next_connection_is_left_out_and_reported_as_con
             broker.link.notify(*[({}, [0])] * 7, first=1)
             await broker.settle()
             assert [n.sequence for n in await subscription.take()] == [6, 7]
-            # What is left out is credit that nobody else would give back.
+            # Skipped notifications must be reported as consumed, or their credit would leak.
             await broker.until(lambda: frames.Consumed(7) in broker.link.of(frames.Consumed))
             broker.link.notify(*[({}, [0])] * 7, first=1)
             await broker.until(lambda: frames.Consumed(14) in broker.link.of(frames.Consumed))
@@ -649,7 +649,7 @@ def test_consumption_is_reported_in_steps_and_soon_after_the_last() -> None:
                 await anext(subscription)
                 await broker.settle()
             assert [frame.count for frame in broker.link.of(frames.Consumed)] == [2, 4]
-            # Three lie here unread and one read is not told: it is, without another read.
+            # With three unread and one unreported, the client reports the consumed one without a further read.
             await broker.until(lambda: len(broker.link.of(frames.Consumed)) == 3)
             assert broker.link.of(frames.Consumed)[-1].count == 5
             await anext(subscription)
@@ -893,7 +893,7 @@ def test_being_taken_over_ends_the_client() -> None:
             assert isinstance(result, ConnectionLostError)
             assert result.code == "taken_over"
         assert len({id(result) for result in results}) == len(results)
-        # What came before the end is read, then the end is told, each time.
+        # Buffered notifications are read first; every later read reports the end.
         assert (await anext(subscription)).attributes == {"n": 4}
         for _ in range(2):
             with pytest.raises(ConnectionLostError, match="connected again"):
@@ -1168,7 +1168,7 @@ def test_a_mistake_of_ours_ends_the_client_and_is_told() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_everything_at_once_in_pieces(seed: int) -> None:
-    """Random calls, cancelled at random, over a stream in random pieces: the client stays consistent."""
+    """The client stays consistent under random calls, random cancellations and randomly fragmented input."""
 
     async def main() -> None:
         rng = random.Random(seed)

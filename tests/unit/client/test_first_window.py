@@ -1,4 +1,4 @@
-"""The small window of a new connection changes nothing that a program sees."""
+"""The small initial flow-control window of a new connection is invisible to applications."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Logging in: with which name and secret, to whom they are shown, and what the broker's refusals lead to."""
+"""Client login: choice of name and secret, which servers receive them, and handling of rejections."""
 
 from __future__ import annotations
 
@@ -43,18 +43,18 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 def hello(broker: Broker, connection: int = -1) -> frames.Hello:
-    """Return the login of one connection."""
+    """Return the Hello frame of a connection."""
     return broker.links[connection].of(frames.Hello)[0]
 
 
 def greeted(broker: Broker) -> bool:
-    """Tell whether the newest connection has brought a login."""
+    """Return whether the newest connection has sent a Hello."""
     return bool(broker.links and broker.link.of(frames.Hello))
 
 
 @contextlib.asynccontextmanager
 async def listening(broker: Broker, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
-    """Let a broker take connections on a free port; give the port."""
+    """Make the broker listen on a free port, and yield the port."""
     server, port = await broker.listen(tls)
     try:
         yield port
@@ -63,7 +63,7 @@ async def listening(broker: Broker, tls: ssl.SSLContext | None = None) -> AsyncI
 
 
 async def refused(broker: Broker, client: Awaitable[Client], bye: frames.Bye) -> ConnectionLostError:
-    """Refuse the first login of a client; return what it raises."""
+    """Reject the client's first login, and return the exception that the client raises."""
     task = asyncio.ensure_future(client)
     await broker.until(lambda: greeted(broker))
     broker.link.send(bye)
@@ -157,7 +157,8 @@ def test_a_function_that_fails_is_asked_again() -> None:
         async with Client([broker.connector], password=password, **QUICK):
             assert hello(broker).password == SECRET
         answers += [OSError(SECRET)] * 100_000
-        for timeout_s in (0.05, 0.5, 5, 50):  # on a busy machine the function is not even called in the first
+        # on a busy host the shortest timeout expires before the function is called
+        for timeout_s in (0.05, 0.5, 5, 50):
             with pytest.raises(ConnectionLostError) as caught:
                 await Client([broker.connector], password=password, connect_timeout_s=timeout_s, **QUICK)
             if caught.value.__cause__ is not None:
@@ -440,7 +441,7 @@ def test_one_host_with_a_wrong_certificate_does_not_stop_the_others(authority: A
 
 @pytest.mark.parametrize("by_move", [True, False])
 def test_addresses_that_the_broker_names_are_reached_by_tls_and_verified(authority: Authority, by_move: bool) -> None:
-    """The first one named has no TLS, the second one another certificate; the client logs in at the third one alone."""
+    """The first address has no TLS and the second has the wrong certificate; the client logs in only at the third."""
 
     async def main() -> None:
         first, plain, wrong, home = (Broker() for _ in range(4))
@@ -464,7 +465,7 @@ def test_addresses_that_the_broker_names_are_reached_by_tls_and_verified(authori
             assert not any(link.frames for broker in (plain, wrong) for link in broker.links)
             first.link.cut()
             await client.close()
-            # The next program may be given this URL, and asks for the same certificate.
+            # The URL may be passed to another program, which must verify the same certificate.
             assert client.url.startswith(f"kittiwakes://{named[0] if by_move else named[2]},")
             async with connect(f"kittiwakes://{named[2]},localhost:{port}", **options):
                 assert len(home.links) == 2
@@ -609,7 +610,7 @@ def test_the_blocking_client_logs_in_likewise(authority: Authority) -> None:
 
 
 def users(**roles: str) -> dict[str, Any]:
-    """Return what a file with these users says: name -> role. Each has SECRET."""
+    """Return a users document from name=role arguments. Every user's secret is SECRET."""
     stored = [str(stored_secret(SECRET))]
     return {
         "roles": {"operator": {"publish": "all", "receive": "all"}},
@@ -681,7 +682,7 @@ def test_a_user_who_is_removed_ends_with_its_client() -> None:
 
 
 def test_sessions_that_live_elsewhere_or_move_are_reached_by_tls(authority: Authority, tmp_path: Path) -> None:
-    """The connection points name IP addresses, and have the certificate of a host name."""
+    """The connection points advertise IP addresses, but their certificate is for a host name."""
 
     async def main() -> None:
         certificate, key = map(str, authority.certificate("broker.example"))

@@ -1,4 +1,4 @@
-"""Clients move from a connection point that leaves: nothing is lost, doubled or out of order."""
+"""Clients migrate off a departing connection point without lost, duplicated or reordered messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ FILTERS = ("a > 3", "a <= 3", "b > 5 or a == 4", "exists n")
 
 
 class Reader:
-    """Reads a group of subscriptions; keeps all it gets."""
+    """Reads a group of subscriptions and records every notification."""
 
     def __init__(self) -> None:
         self.got: list[Notification] = []
@@ -49,7 +49,7 @@ class Reader:
 
 
 async def publish(client: Client, made: list[dict[str, Any]], stop: asyncio.Event, seed: int) -> None:
-    """Publish until told to stop, in bursts; a few at the least, however soon that is."""
+    """Publish in bursts until `stop` is set, but always at least a few publications."""
     rng = random.Random(seed)
     while not stop.is_set() or len(made) < 20:
         burst = [
@@ -158,7 +158,7 @@ async def sent_away() -> None:
 
 
 def notify(*entries: tuple[int, tuple[int, ...]], publisher: str = "p") -> Notify:
-    """Return a frame: (sequence, numbers that match) each."""
+    """Return a Notify frame from (sequence, matching subscription numbers) entries."""
     return Notify(
         [(publisher, 1, 7)],
         u32(*[0] * len(entries)),

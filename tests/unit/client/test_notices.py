@@ -1,4 +1,4 @@
-"""What the client says in the log when nobody waits for it: connections and sessions that are lost, and back."""
+"""The client logs lost and restored connections and sessions when no caller is waiting on it."""
 
 from __future__ import annotations
 

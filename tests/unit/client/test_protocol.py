@@ -1,4 +1,4 @@
-"""The pure half of the client, by events: no loop, no socket."""
+"""The client's protocol state machine, driven by events without an event loop or socket."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def test_rejections_reach_the_offer_over_partial_acknowledgements() -> None:
     assert publishing.acknowledge(acknowledged(5, 10, 1000, (4, "four"), (5, "five"), (99, "?"))) == [many]
     assert many.rejected == [(2, "two"), (4, "four")]
     assert publishing.rejected_count == 4
-    # Told twice, counted once.
+    # A duplicate acknowledgement is counted once.
     publishing.acknowledge(acknowledged(5, 10, 1000, (4, "four")))
     assert publishing.rejected_count == 4
 
@@ -222,7 +222,7 @@ def test_frames_keep_to_every_limit() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_publishing_at_random_loses_and_doubles_nothing(seed: int) -> None:
-    """A broker that drops doubles, on connections that end at any moment, takes every admitted publication once."""
+    """A deduplicating broker accepts every admitted publication exactly once, despite random disconnects."""
     rng = random.Random(seed)
     publishing = Publishing()
     connected = False
@@ -307,7 +307,7 @@ def test_requests_are_sent_answered_and_repeated() -> None:
     requests.disconnected()
     requests.check()
     requests.connected()
-    # What was confirmed first, under its number, then what was not answered.
+    # Confirmed subscriptions are resent first, under their old numbers, then unanswered requests.
     assert decoded(requests.take()) == [
         frames.Subscribe(4, 0, "a", "block", again=True),
         frames.Subscribe(2, 0, "b", "block", again=True),
@@ -364,7 +364,7 @@ def test_a_restore_that_is_refused_ends_the_subscription() -> None:
 
 
 def held(count: int) -> Requests:
-    """Return requests that hold so many subscriptions and have lost the connection."""
+    """Return a disconnected `Requests` that holds `count` subscriptions."""
     requests = Requests()
     requests.connected()
     for number in range(count):
@@ -374,7 +374,7 @@ def held(count: int) -> Requests:
 
 
 def restored(requests: Requests) -> list[int]:
-    """Return the numbers whose restoring was asked for since the last call."""
+    """Return the numbers of the subscriptions resubscribed since the last call."""
     return [frame.number for frame in decoded(requests.take())]
 
 
@@ -427,7 +427,7 @@ def test_an_answer_to_nothing_is_malformed() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_requests_at_random_agree_with_the_broker(seed: int) -> None:
-    """Whatever is cut off, in the end the broker holds what the client holds, with the filters confirmed."""
+    """After random disconnects, broker and client end up with the same subscriptions and confirmed filters."""
     rng = random.Random(seed)
     requests = Requests()
     wire: deque[Any] = deque()
@@ -500,7 +500,7 @@ def test_requests_at_random_agree_with_the_broker(seed: int) -> None:
 
 
 def frame(*matching: list[int], first: int = 1) -> Notify:
-    """Return a Notify frame of publications that are numbered from `first`; what was numbered before is a double."""
+    """Return a Notify frame with sequences starting at `first`. Reusing a sequence produces a duplicate."""
     return notify_frame(*(({"n": place}, numbers) for place, numbers in enumerate(matching)), first=first)
 
 
@@ -600,7 +600,7 @@ def test_what_lies_here_from_the_last_connection_is_on_no_credit() -> None:
     while b.queue:
         delivery.took(b.queue.popleft())
     assert delivery.taken == 1
-    # Under a flapping connection the window shrinks, so that what lies here stays bounded.
+    # On a flapping connection the window shrinks, so that the client's buffer stays bounded.
     first = 6
     for expected in (4, 4, 1, 1):
         assert delivery.connecting() == expected

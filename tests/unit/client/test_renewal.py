@@ -1,4 +1,4 @@
-"""A client that was logged in stays so: it renews its token, tries again after a refusal, and logs what fails."""
+"""A client stays logged in: it renews its token, retries after a rejection, and logs failures."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The module `kittiwake`: all that programs need under one name."""
+"""The `kittiwake` module exports everything that applications need."""
 
 import inspect
 import re
@@ -22,7 +22,7 @@ def test_it_has_all_that_the_packages_behind_it_offer():
 
 def test_what_its_functions_take_and_return_can_be_named():
     others = {"Any", "AsyncIterable", "Iterable", "Literal", "Mapping", "None", "Random"}
-    others |= {"Unpack", "AnyRuleKeywords"}  # keyword arguments, of which no caller makes a value
+    others |= {"Unpack", "AnyRuleKeywords"}  # types of keyword arguments, which callers never instantiate
     missing = set()
     for name in kittiwake.__all__:
         offered = getattr(kittiwake, name)

@@ -1,4 +1,4 @@
-"""Streams that nobody reads, in a whole cluster: the others go on, publishers too, and it is said who is not read."""
+"""An unread stream is reported, and blocks neither other streams nor publishers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operator's question: who gives up before it is answered leaves nothing that warns of it later."""
+"""Abandoning an admin request before its reply arrives causes no warning later."""
 
 from __future__ import annotations
 

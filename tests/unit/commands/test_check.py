@@ -1,4 +1,4 @@
-"""`kittiwake check --against`: what it counts, and why nothing matched."""
+"""`kittiwake check --against`: match counts, and the explanation when nothing matches."""
 
 from __future__ import annotations
 

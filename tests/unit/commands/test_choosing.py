@@ -1,4 +1,4 @@
-"""Which cluster a command is for: what is given, else the one that runs, else the usual one of several."""
+"""Cluster selection by commands: the one specified, else the only one running, else the default among several."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Start = Callable[..., Config]
 
 @pytest.fixture(autouse=True)
 def asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """An empty home, and the data directories of the clusters that are asked there."""
+    """Use an empty home directory; return a list that records the data directory of each cluster queried."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     folders: list[str] = []
@@ -49,7 +49,7 @@ def broker(monkeypatch: pytest.MonkeyPatch) -> FakeBroker:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Start:
-    """Leave what a cluster leaves that runs with a configuration file, and return its settings."""
+    """Return a function that writes the run files of a cluster with a configuration file, and returns its settings."""
 
     def started(name: str, port: int, folder: str | None = None, host: str = "127.0.0.1") -> Config:
         directory = tmp_path / (folder or name)
@@ -65,7 +65,7 @@ def kittiwake(*arguments: str, stdin: str | None = None) -> Result:
 
 
 def abort(*arguments: str) -> Result:
-    """Call a command that asks a cluster; any would do."""
+    """Run `abort`, as an arbitrary example of a command that contacts a cluster."""
     return kittiwake("abort", "--json", *arguments)
 
 

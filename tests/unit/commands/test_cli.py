@@ -1,4 +1,4 @@
-"""The command line: what it prints, and how it ends."""
+"""Output and exit codes of the command line."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_path_that_cannot_be_written_is_an_error_of_one_line(tmp_path: Path) -
 
 
 def every_command() -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    """Yield all commands, those of groups as well, each with the words that call it."""
+    """Yield every command, including subcommands, with the arguments that invoke it."""
 
     def walk(words: tuple[str, ...], command: click.Command) -> Iterator[tuple[tuple[str, ...], click.Command]]:
         yield words, command
@@ -173,7 +173,7 @@ HEAVY = {
     *("ray", "numpy", "numba", "llvmlite", "pyarrow", "pandas", "pyspark", "matplotlib", "yaml", "uvloop"),
     *("prometheus_client", "deltalake", "sortedcontainers", "msgpack", "asyncio", "ssl"),
 }
-"""What takes long to import, or is not there on a client's machine."""
+"""Modules that are slow to import, or not installed on a client's machine."""
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["check", "no2 > 40", "--against", "a.jsonl"]], ids=" ".join)
@@ -389,7 +389,7 @@ def test_lines_are_cut_right_whatever_the_chunks(
 
 @pytest.fixture
 def feed(broker: FakeBroker) -> Callable[[], None]:
-    """What is published to the first stream once it waits; the second time it waits, Ctrl-C comes."""
+    """Return a hook that publishes when the first stream blocks, and simulates Ctrl-C when it blocks again."""
     readings: Iterator[dict[str, Any]] = iter([{"no2": 45.0, "n": 1}, {"no2": 1.0}, {"no2": 90.0, "s": "ñ"}])
 
     def starve() -> None:
@@ -664,7 +664,7 @@ ABORTED = OPERATION | {"state": "aborted", "reason": "matcher 2 lost"}
 
 
 class FakeAdmin:
-    """Gives what it is told to. asked: the calls, with their arguments."""
+    """A fake admin with preset replies. `asked` records the calls and their arguments."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, Any]] = []

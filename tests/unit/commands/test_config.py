@@ -42,7 +42,7 @@ def test_a_wrong_name_gives_the_right_ones():
 
 
 def test_a_package_has_each_file():
-    """The wheel's list in pyproject.toml has all that a checkout shows."""
+    """The wheel's file list in pyproject.toml includes every example file of a checkout."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     included = project["tool"]["hatch"]["build"]["targets"]["wheel"]["force-include"]
     for path in config._files().values():

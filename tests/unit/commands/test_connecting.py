@@ -1,4 +1,4 @@
-"""What is said while a command connects, and where it can't."""
+"""Progress and error messages while a command connects."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ __all__ = ["broker"]
 
 
 def test_a_slow_connection_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a thread; the connection stands here when that has been said."""
+    """A thread prints the notice; this test's connection completes only after that."""
     monkeypatch.setattr(progress, "PATIENCE_S", 0.0)
     said: list[str] = []
 
@@ -93,7 +93,7 @@ def test_commands_log_in_with_user_and_password(broker: FakeBroker, monkeypatch:
 
 
 def test_without_a_terminal_the_password_is_in_the_environment() -> None:
-    """In a session of its own a process has no terminal, whatever its stdin is."""
+    """A process in a new session has no controlling terminal, whatever its stdin is."""
     command = [sys.executable, "-m", "actors.cli", "pub", "{}", "--user", "roof", "--url", "127.0.0.1:1"]
     found = subprocess.run(command, capture_output=True, text=True, start_new_session=True, check=False)
     said = "Error: KITTIWAKE_PASSWORD is empty, and there is no terminal to ask for the password\n"

@@ -1,4 +1,4 @@
-"""`--context` and `--context-from`; `tests/docs/test_rules.py` has `kittiwake sub` with both on a cluster."""
+"""`--context` and `--context-from`. `tests/docs/test_rules.py` tests both with `kittiwake sub` on a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The demo's judgement, on a broker that can be made to misbehave: nothing wrong passes, and all that is right does."""
+"""The demo's verification, on a broker with injected faults: wrong deliveries fail and correct ones pass."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def nothing_lost() -> list[str]:
 def run_demo(
     broker: FakeBroker, *, lost: Any = nothing_lost, source: Source | None = None
 ) -> tuple[bool, list[str], list[str]]:
-    """Play the demo on the broker; return the verdict, what was shown, and the live counts."""
+    """Run the demo on the broker; return its verdict, its output and the live counts."""
     shown: list[str] = []
     live: list[str] = []
     source = source or Source(None, COUNT)
@@ -98,7 +98,7 @@ def _forge(client_id: str, sequence: int, one: Any) -> list[Any]:
 
 
 def _shift(client_id: str, sequence: int, one: Any) -> list[Any]:
-    """As many as expected, but not the right ones: only the sets tell."""
+    """Deliver the right number of notifications but the wrong ones, which only a set comparison detects."""
     one = copy.copy(one)
     one.sequence = max(1, sequence - 1)
     return [one]

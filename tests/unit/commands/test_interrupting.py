@@ -1,4 +1,4 @@
-"""Signals break off what blocks the main thread; whoever takes them otherwise hears of them afterwards."""
+"""Signals interrupt blocking calls in the main thread, and other signal handlers are notified afterwards."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kittiwake pub` with readings as arguments, and at a terminal."""
+"""`kittiwake pub` with publications given as arguments or typed at a terminal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kittiwake pub --key` at a cluster on real sockets."""
+"""`kittiwake pub --key` against a cluster over real sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kittiwake replay`: how files are read and paced, and what is said about it."""
+"""`kittiwake replay`: file parsing, pacing and output."""
 
 from __future__ import annotations
 

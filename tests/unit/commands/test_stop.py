@@ -1,4 +1,4 @@
-"""`kittiwake stop`: which cluster it ends, what it waits for, and what it says. The processes are real."""
+"""`kittiwake stop` with real processes: cluster selection, waiting for shutdown, and output."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 
 ENDS = "signal.signal(signal.SIGINT, lambda *_: (os.unlink({path!r}), os._exit(0)))"
-"""As `kittiwake up`: takes its run file away, then ends."""
+"""A signal handler that mimics `kittiwake up`: remove the run file, then exit."""
 KILLED = "signal.signal(signal.SIGINT, lambda *_: os._exit(1))"
 DEAF = "signal.signal(signal.SIGINT, signal.SIG_IGN)"
 
@@ -31,7 +31,7 @@ Start = Callable[..., tuple[Config, "subprocess.Popen[bytes]"]]
 
 @pytest.fixture(autouse=True)
 def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """An empty home; and the processes that a cluster's coordinator tells of."""
+    """Use an empty home directory; return the list of process ids that the fake coordinator reports."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     pids: list[int] = []
@@ -48,7 +48,7 @@ def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Start a process that keeps a cluster up, as far as its run file goes."""
+    """Yield a function that starts a process with a run file, posing as a running cluster."""
     processes = []
 
     def started(name: str, at_signal: str = ENDS) -> tuple[Config, subprocess.Popen[bytes]]:
@@ -177,7 +177,7 @@ def test_a_service_that_would_be_started_again_is_stopped_for_good(
 def test_what_systemd_runs_is_known(
     group: str, restart: str, expected: Service | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A stand-in for `systemctl` answers, and notes what it was asked."""
+    """A fake `systemctl` replies and records its arguments."""
     command = tmp_path / "systemctl"
     command.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/asked\necho MainPID=42\necho Restart={restart}\n')
     command.chmod(0o755)

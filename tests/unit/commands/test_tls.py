@@ -1,4 +1,4 @@
-"""`kittiwake tls new`: a client that trusts ca.pem accepts the server by its names, and nobody else does."""
+"""`kittiwake tls new`: only clients that trust ca.pem accept the server, and only under its listed names."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.unit.commands.test_cli import kittiwake
 
 
 def handshake(folder: Path, host: str, *, trusts: bool = True) -> None:
-    """Shake hands in memory with the server that the files are for. Raises ssl.SSLError if the client refuses."""
+    """Do an in-memory TLS handshake with the certificates in `folder`. Raise ssl.SSLError if the client rejects it."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(folder / "server.pem", folder / "server.key")
     client = ssl.create_default_context(cafile=str(folder / "ca.pem") if trusts else None)

@@ -1,4 +1,4 @@
-"""`kittiwake top`: what it shows at any size, what it makes of two status documents, how it leaves the terminal."""
+"""`kittiwake top`: layout at any size, values derived from two status documents, and terminal cleanup."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ HEIGHTS = (1, 2, 5, 8, 12, 24, 60)
 
 
 def measures(layer: str, slot: int, use: float) -> dict[str, Any]:
-    """Return what a slice measures, as in its row of the status."""
+    """Return a slice's metrics as they appear in its status row."""
     return {
         "useful_share": use,
         "publications_per_s": 2345.0,
@@ -71,7 +71,7 @@ def view(
     status: dict[str, Any] | None = None,
     **changed: Any,
 ) -> TopView:
-    """Return a cluster of so many slices that is well, but for what is changed."""
+    """Return the view of a healthy cluster of the given size, with the given overrides."""
     members = [
         {
             "layer": layer,
@@ -248,7 +248,7 @@ SMALL = view({CONNECTION_POINT: 1, MATCHER: 1}).status
 
 
 class Documents:
-    """An admin that gives one status after the other; None for a coordinator that does not answer."""
+    """A fake admin that returns status documents in order; None simulates an unresponsive coordinator."""
 
     def __init__(self, *documents: dict[str, Any] | None) -> None:
         self._documents = list(documents)
@@ -315,7 +315,7 @@ def test_without_a_terminal_it_says_what_to_do(monkeypatch: pytest.MonkeyPatch) 
 
 
 class Terminal:
-    """A terminal of its own. seen: all that was written to it."""
+    """A pseudo-terminal. `seen` holds the output written to it."""
 
     def __init__(self, columns: int, lines: int) -> None:
         self._master, slave = pty.openpty()
@@ -333,7 +333,7 @@ class Terminal:
         os.write(self._master, keys)
 
     async def until(self, condition: Callable[[str], bool]) -> str:
-        """Read until what was seen fulfils the condition; return and forget it."""
+        """Read until the output satisfies the condition, then return and clear the output."""
         async with asyncio.timeout(120):
             while not condition(self.seen):
                 with contextlib.suppress(BlockingIOError):

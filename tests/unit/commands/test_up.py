@@ -1,4 +1,4 @@
-"""`kittiwake up`: what it prints for scripts and for people, and where the command line puts a cluster."""
+"""`kittiwake up`: output for scripts and for people, and the options that set where a cluster runs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ENDPOINTS = ["kittiwake://127.0.0.1:7400", "kittiwake://127.0.0.1:7401"]
 
 
 class Broker:
-    """A fake cluster, which ends with the first answer that `status` gives."""
+    """A fake cluster that stops after its first `status` reply."""
 
     def __init__(self, answer: Callable[[], dict[str, Any]] = lambda: LOST) -> None:
         self.endpoints = ENDPOINTS
@@ -41,7 +41,7 @@ class Broker:
 
 
 class Launched:
-    """Takes the place of `launch`. configs: that were to be launched. left: how many clusters have ended."""
+    """A fake `launch`. configs: the configurations it was given. left: the number of clusters stopped."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.configs: list[Config] = []
@@ -167,7 +167,7 @@ def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> N
     result = kittiwake("up")
     assert result.exit_code == 0
     said = [line.partition(":")[2].strip() for line in result.stderr.splitlines()[6:]]
-    # Each is told once.
+    # Each event is reported once.
     assert [line.partition(":")[0] for line in said] == [
         "no answer",
         "Ray's control service does not answer",
@@ -196,7 +196,7 @@ def test_a_cluster_that_was_there_before_says_what_it_goes_on_with() -> None:
     incidents = Incidents()
     assert incidents.news(document) == ["goes on: 2 matchers, 1 durable session, 3 valid publications"]
     assert incidents.news(document) == []
-    # Both are told of a recovery that was over before `up` looked again, each time.
+    # Both loss and recovery are reported, even if the recovery ended between two polls by `up`.
     told = ["lost matcher 0", "recovered matcher 0 in 656 ms"]
     assert incidents.news(document | {"recovered": 2, "recoveries": [back, back]}) == told
     assert incidents.news(document | {"recovered": 4, "recoveries": [back] * 4}) == [*told, *told]

@@ -1,4 +1,4 @@
-"""`kittiwake user`: the file that a newcomer gets, the changes, and where they are in force."""
+"""`kittiwake user`: the initial users file, edits to it, and where the edits take effect."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.unit.users.test_tokens import keys, public
 
 @pytest.fixture
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where the users of the cluster are that commands are for."""
+    """Return the path of the users file that the commands operate on."""
     (tmp_path / "mine.yaml").write_text("data_directory: data\nclient_port: {host: 0.0.0.0}\n")
     monkeypatch.setenv("KITTIWAKE_CONFIG", str(tmp_path / "mine.yaml"))
     return tmp_path / "data" / "users.yaml"
@@ -31,7 +31,7 @@ def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def cluster(path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[UserCluster]:
-    """The same cluster, which runs, with three connection points."""
+    """Yield a running cluster that uses the users file and has three connection points."""
     cluster = UserCluster(3)
     monkeypatch.setattr(user_change, "admin_for", lambda _: cluster.admin)
     monkeypatch.setattr(user_change, "POLL_S", 0)
@@ -168,7 +168,7 @@ def test_commands_at_the_same_time_lose_nothing(path: Path) -> None:
     user("add", "anna", "--role", "operator")
 
     async def hold(names: range) -> None:
-        """Add users as the command does, while others do the same."""
+        """Add users as the command does, concurrently with other writers."""
         for number in names:
             async with locked(path):
                 text = path.read_text()

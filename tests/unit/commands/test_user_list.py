@@ -1,4 +1,4 @@
-"""`kittiwake user list` at a cluster that runs: each user's rates, and the limits that hold it."""
+"""`kittiwake user list` on a running cluster: each user's rates and the limits that throttle the user."""
 
 import asyncio
 import json
@@ -33,7 +33,7 @@ def path(tmp_path, monkeypatch):
 
 
 async def usage_under_load(path):
-    """Return the cluster's answer once a station that publishes without rest is seen to be held."""
+    """Return the cluster's usage report once a continuously publishing station is being throttled."""
     async with (
         asyncio.timeout(60),
         LocalCluster(connection_points=2, users=path) as cluster,

@@ -1,4 +1,4 @@
-"""`kittiwake why`: what it reads, asks and prints, how it ends; and the manual's examples of it."""
+"""`kittiwake why`: input, requests, output and exit codes, plus the manual's examples."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ SUBSCRIBER: dict[str, Any] = {
 
 
 class FakeAdmin:
-    """Answers `why`, and keeps what it was asked."""
+    """A fake admin that answers `why` and records the requests."""
 
     def __init__(self, answer: dict[str, Any] | None = None) -> None:
         self.answer = answer or {
@@ -250,7 +250,7 @@ def test_no_cluster_is_no_mismatch(tmp_path: Path) -> None:
 
 
 def examples() -> list[tuple[str, str]]:
-    """Return the commands of the manual's section and what it shows that they print."""
+    """Return the example commands in the manual's section, each with its documented output."""
     blocks = manual.blocks(MANUAL, "console")
     return [
         (command, output)

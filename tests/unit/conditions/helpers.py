@@ -1,4 +1,4 @@
-"""What the tests of conditions share."""
+"""Shared helpers for tests of conditions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ async def take(subscription, count):
 
 
 async def rest(subscription):
-    """Return what has come for a subscription when the local cluster has nothing more to do."""
+    """Wait until the local cluster is idle, then return the subscription's pending notifications."""
     found = []
 
     async def read():
@@ -31,7 +31,7 @@ async def rest(subscription):
 
 
 async def valid(client, name):
-    """Return the results of a condition that a newcomer gets."""
+    """Return the retained results of a condition, as a new subscriber receives them."""
     subscription = await client.subscribe(f"condition == '{name}'", initial="valid")
     found = await rest(subscription)
     await subscription.close()
@@ -39,7 +39,7 @@ async def valid(client, name):
 
 
 async def states_are(cluster, *states):
-    """Wait until the conditions, by name, are in these states."""
+    """Wait until the conditions, ordered by name, are in these states."""
     while tuple(one["state"] for one in await cluster.admin.conditions()) != states:
         await asyncio.sleep(0.01)
 

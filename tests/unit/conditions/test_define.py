@@ -1,4 +1,4 @@
-"""Defined conditions as their users see them: results, what is valid, chains, refusals, the configuration."""
+"""Named conditions from the user's side: results, retention, chaining, rejections and configuration."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Conditions under the limits of filters and attribute names."""
+"""Limits on filters and attribute names also apply to conditions."""
 
 from __future__ import annotations
 

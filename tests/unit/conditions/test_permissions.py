@@ -1,4 +1,4 @@
-"""A condition shows nothing that its definer or its subscriber may not receive."""
+"""A condition reveals no data that its creator or subscriber lacks permission to receive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A role gets the results that can only derive from readings that it may see, and is told about the others."""
+"""A role receives only results derived from readings it may see, and is notified of withheld results."""
 
 from __future__ import annotations
 

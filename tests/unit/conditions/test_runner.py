@@ -1,4 +1,4 @@
-"""The runner alone: credit, gaps in its queue, and a rule that has lost its state or ended."""
+"""The condition runner in isolation: credit, queue gaps, and rules that lose their state or end."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def resumed(window=100, *, restarted=False):
 
 
 def tell(runner, *numbers, what="reading", offset=100):
-    """Give it results at the positions offset + number; return its answer."""
+    """Feed the runner results at positions `offset + number`; return its response."""
     count = len(numbers)
     columns = bytes(4 * count), bytes(8 * count), pack(UINT32, [len(PAYLOAD)] * count), b"", b"", PAYLOAD * count
     positions = pack(UINT64, [offset + number for number in numbers])

@@ -1,4 +1,4 @@
-"""Shared rules: one state for all subscribers, who see what they would see alone; and the lease."""
+"""Shared rules keep one state, yet each subscriber sees what a private rule would give. Also covers the lease."""
 
 from __future__ import annotations
 

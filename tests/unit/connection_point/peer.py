@@ -1,4 +1,4 @@
-"""Stands in for the channel of another connection point in tests of a single one."""
+"""Simulates the channel of a second connection point, for tests that run only one."""
 
 import msgspec
 
@@ -6,7 +6,7 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer,
 
 
 def content_of(relay):
-    """Return the message in a relay that has a whole one, or else None."""
+    """Return the relay's message if the relay holds a complete one, otherwise None."""
     try:
         return msgspec.msgpack.decode(relay.data, type=Relayed)
     except msgspec.DecodeError:

@@ -1,4 +1,4 @@
-"""The limits of a role, at one connection point: subscriptions, the work for filters, valid publications, stalls."""
+"""Per-role limits at one connection point: subscriptions, filter cost, valid publications and stalls."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_filter_outside_the_permission_is_counted() -> None:
 
 
 def test_filters_are_held_to_the_role_s_work() -> None:
-    """About 45 microseconds each, 1 ms a second: 25 ms at once, and 22 filters a second from then on."""
+    """At about 45 us per filter and a budget of 1 ms per second: a burst of 25 ms, then 22 filters per second."""
     edge = edge_for(filter_ms_per_s=1)
     connection, other = enter(edge), enter(edge, "other")
     texts = [f"attribute_{number} > {number} and b < 1" for number in range(1000)]

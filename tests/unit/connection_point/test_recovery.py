@@ -1,4 +1,4 @@
-"""The connection point in a recovery: what it sends again, in which order; what waits; what it knows for a double."""
+"""The connection point during recovery: retransmission order, deferred work and duplicate detection."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def tell(edge: Edge, message: Message) -> None:
 
 
 def recover(edge: Edge, after: View, *replaced: tuple[str, int]) -> None:
-    """A recovery begins, and this connection point's part of it is due."""
+    """Start a recovery and advance it to this connection point's phase."""
     edge.to_peers()
     tell(edge, Recover(after.epoch, list(after.members), after.owners, list(replaced)))
     assert edge.to_peers() == [], "until everybody serves the view nothing is said to anybody"
@@ -67,7 +67,7 @@ def resume(edge: Edge, epoch: int = 2) -> None:
 
 
 def changes_of(edge: Edge) -> list[tuple[Peer, list[SubscriptionChange]]]:
-    """Return the changes that were sent since the last call; nothing else may have been but Renew and Rebuilt."""
+    """Return the changes sent since the last call; assert that nothing else but Renew and Rebuilt was sent."""
     sent = edge.to_peers()
     assert {type(message) for _, message in sent} <= {ChangeSubscriptions, Renew, Rebuilt}
     return [(peer, message.changes) for peer, message in sent if isinstance(message, ChangeSubscriptions)]
@@ -78,7 +78,7 @@ def answer(edge: Edge, *numbers: int, peer: Peer = AP0) -> None:
 
 
 def runs_of(edge: Edge) -> list[list[tuple[str, int, int]]]:
-    """Return publisher, first and last sequence of the runs that were sent, by message."""
+    """Return (publisher, first sequence, last sequence) of the runs sent, grouped by message."""
     return [
         [(run.publisher, run.first_sequence, run.last_sequence) for run in message.runs]
         for _, message in edge.to_peers()
@@ -248,7 +248,7 @@ def test_a_new_matcher_gets_all_it_holds_and_a_failover_needs_nothing() -> None:
 
 
 def test_an_answer_of_before_the_recovery_is_none() -> None:
-    """It comes late by a slow lane, and the matcher that had the change may be the one that died."""
+    """The stale confirmation arrives over a slow lane, and the matcher that applied the change may have died."""
     edge = Edge()
     edge.subscribe(edge.login(), 0)
     recover(edge, view(2), (MATCHER, 0))
@@ -302,7 +302,7 @@ def test_an_answer_that_comes_again_confirms_nothing_twice() -> None:
 
 
 def test_of_a_subscription_that_is_open_no_more_nothing_is_set_again() -> None:
-    """By another access point its removal was answered first; matchers forget removals in a recovery."""
+    """The removal was confirmed first through another access point, and matchers discard removals in a recovery."""
     edge = Edge()
     client = edge.login()
     edge.say(client, frames.Subscribe(1, 0, "a > 1", "block"), frames.Unsubscribe(2, 0))
@@ -318,7 +318,7 @@ def test_of_a_subscription_that_is_open_no_more_nothing_is_set_again() -> None:
 
 @pytest.mark.parametrize("order", [*permutations(range(3))])
 def test_changes_of_one_subscription_are_confirmed_in_their_order(order: tuple[int, ...]) -> None:
-    """Else a client takes an older filter for the present one, or hears of what it has forgotten."""
+    """Otherwise a client could mistake an old filter for the current one, or get a reply for a removed one."""
     edge = Edge()
     client = edge.login()
     edge.say(client, *[frames.Subscribe(request, 0, f"a > {request}", "block") for request in range(3)])
@@ -365,7 +365,7 @@ def test_a_rebuild_goes_in_steps_and_waits_for_answers(monkeypatch: pytest.Monke
 
 
 def test_a_rebuild_sends_what_is_there_when_its_turn_comes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client leaves in the middle; of its subscriptions the rest is not sent, and all are removed behind Resume."""
+    """A client disconnects mid-rebuild: its remaining subscriptions are not sent, and all are removed after Resume."""
     monkeypatch.setattr(subscription_changes, "REPLAYED_AT_ONCE", 1)
     edge = Edge()
     stays, leaves = edge.login("stays"), edge.login("leaves")
@@ -413,7 +413,7 @@ def test_a_client_that_leaves_before_the_rebuild_is_removed_after_it() -> None:
 
 
 def test_an_acknowledgement_of_before_the_recovery_is_void() -> None:
-    """What it is about is sent again, and may match a subscription that the publisher opens next: it must not know."""
+    """The publication is retransmitted and could match the publisher's next subscription, so it is not acknowledged."""
     edge = Edge()
     client = edge.login()
     edge.say(client, publish(1))
@@ -628,7 +628,7 @@ def test_columns_of_a_share_without_its_doubles_fit() -> None:
 def test_sending_many_subscriptions_again_goes_on_by_itself(
     monkeypatch: pytest.MonkeyPatch, answered_early: bool
 ) -> None:
-    """Nothing else happens but the turns that it asks for, and the matchers' answers."""
+    """Replay advances with no input other than the turns it requests and the matchers' confirmations."""
     monkeypatch.setattr(subscription_changes, "REPLAYED_AT_ONCE", 2)
     config = small_config()
     limits = msgspec.structs.replace(config.client_limits, subscriptions=100)

@@ -1,4 +1,4 @@
-"""Logins where there are users: who waits, who comes in, and when the others are told."""
+"""Logins with authentication enabled: pending logins, accepted logins, and the timing of rejections."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ SECRET = "made"
 
 
 def password(text: str) -> str:
-    """Return a password as the file keeps it, with the least cost."""
+    """Hash a password as the users file stores it, with the minimum work factor."""
     return str(StoredSecret(_hash(text, bytes(8), (1, 1, 1)), bytes(8), (1, 1, 1)))
 
 
@@ -125,7 +125,7 @@ def test_who_says_no_name_is_told_that_there_are_users(edge: Edge) -> None:
 
 
 def test_a_client_id_of_others_is_refused_before_a_home_is_told(edge: Edge) -> None:
-    """Live or durable: who has the id notices nothing."""
+    """The client that holds the id, durable or not, is unaffected."""
     owner = say(edge, greeting("pza", client_id="pza/1"))
     edge.heard(owner)
     edge.to_peers()

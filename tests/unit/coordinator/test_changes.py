@@ -1,4 +1,4 @@
-"""The coordinator changes the view: whole changes by hand-fed answers, and what goes wrong on the way."""
+"""Complete view changes at the coordinator with simulated roles, including failures along the way."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ M0, M1, M2 = (Peer(MATCHER, slot) for slot in range(3))
 
 
 def kinds(instructions: list[Any]) -> list[type]:
-    """Return what they are, messages instead of their Send, without repetitions."""
+    """Return the instruction types without repeats, using the message type for each Send."""
     out: list[type] = []
     for one in instructions:
         kind = type(one.message) if isinstance(one, Send) else type(one)
@@ -246,7 +246,7 @@ def test_connection_points_are_left_out_when_their_clients_have_moved() -> None:
 
 
 def one_leaves() -> tuple[Control, Peer]:
-    """Return a cluster in which the last of two connection points is to leave, and that one; clients have 5 s."""
+    """Return a cluster and the second of its two connection points, which is leaving with a 5 s grace period."""
     control = Control(
         Config(layers=Layers(connection_points=2), transitions=Transitions(move_clients_ms=5_000))
     ).serve()
@@ -343,7 +343,7 @@ def test_what_is_there_already_is_done_at_once() -> None:
 
 
 def growing(config: Config | None = None) -> Control:
-    """Return a coordinator whose growth from one matcher to two is being prepared, nobody having answered."""
+    """Return a coordinator that is preparing to scale from one matcher to two and has no replies yet."""
     control = Control(config or layers()).serve()
     control.ask("scale", matchers=2, strategy="all_at_once")
     while not control.sent(Prepare):
@@ -353,7 +353,7 @@ def growing(config: Config | None = None) -> Control:
 
 
 def aborted(control: Control, reason: str) -> None:
-    """Check that nothing of the growth is left, in the end, but its trace in the history."""
+    """Assert that the aborted scale-up eventually leaves nothing but its history entry."""
     control.settle()
     operation = control.operation()
     assert operation["state"] == "aborted"
@@ -607,7 +607,7 @@ def test_a_new_life_brings_to_its_end_what_was_decided() -> None:
 
 @pytest.mark.parametrize("late", [False, True], ids=["while it waits for others", "when it goes on"])
 def test_a_new_life_does_not_wait_for_who_had_left_an_earlier_view(late: bool) -> None:
-    """Such a one knows nothing of the view change that was decided without it, and answers nothing."""
+    """A slice that left earlier does not know about the later view change, and never replies."""
     gone = Peer(ACCESS_POINT, 1)
     control = Control(layers(access_points=2)).serve()
     control.ask("scale", access_points=1)

@@ -1,4 +1,4 @@
-"""The coordinator: gathers, installs, serves, stops; who is lost; which login of a name is the newest."""
+"""The coordinator's lifecycle from startup to shutdown, failure detection, and ordering of logins by one name."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def started() -> Coordinator:
 
 
 def messages(instructions: list[Instruction]) -> list[Instruction]:
-    """Return what is sent to roles."""
+    """Return the instructions that send a message to a role."""
     return [one for one in instructions if isinstance(one, Send)]
 
 
@@ -259,7 +259,7 @@ def test_the_newest_login_wins_over_connection_points() -> None:
 
 
 def test_a_client_that_changed_its_place_is_told_so_in_whichever_order_that_was_heard() -> None:
-    """Of two sessions of one instance it cannot know the newer one; whoever is ended in error comes again."""
+    """The coordinator cannot order two sessions of one client instance; a wrongly closed one reconnects."""
     for first, second in ((0, 1), (1, 0)):
         machine = serving()
         keys = [client_key(0, 5), client_key(1, 9)]
@@ -303,7 +303,7 @@ def test_answers_that_nothing_waits_for_change_nothing() -> None:
 
 
 class Recorder:
-    """A machine that remembers its events."""
+    """A state machine that records its events."""
 
     def __init__(self) -> None:
         self.events: list[Any] = []

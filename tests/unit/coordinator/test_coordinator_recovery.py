@@ -1,4 +1,4 @@
-"""The coordinator brings back what has died: each phase, a second death in each, and its own crashes meanwhile."""
+"""Recovery of dead slices by the coordinator: each phase, a second failure in each, and coordinator crashes."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def status(control: Control) -> Any:
 
 
 def recovering(control: Control) -> Any:
-    """Return what the status says of the recovery that is under way."""
+    """Return the status entry of the recovery in progress."""
     return status(control)["recovery"]
 
 
@@ -77,20 +77,20 @@ def view(control: Control) -> View:
 
 
 def replaced(control: Control) -> list[Any]:
-    """Return what is on disk of those who have died."""
+    """Return the persisted records of the dead slices."""
     assert control._memory is not None, "nothing is on disk"
     return [(layer, slot) for layer, slot, _ in decode_state(control._memory).replaced]
 
 
 def fail(control: Control, peer: Peer, reason: str) -> None:
-    """A start comes to nothing."""
+    """Report that a process failed to start."""
     incarnation = control.running.pop(peer)
     control.pending = [one for one in control.pending if one.peer != peer]
     control.feed(SpawnFailed(peer, incarnation, reason))
 
 
 def to(control: Control, phase: str) -> None:
-    """Go on, one round of answers at a time, until the recovery is in this phase."""
+    """Answer requests one round at a time until the recovery reaches this phase."""
     for _ in range(10):
         if recovering(control)["phase"] == phase:
             return
@@ -99,7 +99,7 @@ def to(control: Control, phase: str) -> None:
 
 
 def check_over(control: Control, *dead: Peer, recoveries: int = 1) -> None:
-    """The cluster serves, with others in place of the dead, and nobody waits for anything."""
+    """Assert that the cluster is serving, the dead slices are replaced, and nothing is pending."""
     control.settle()
     while recovering(control) and recovering(control)["troubles"]:
         control.pass_ms(500)  # a start is tried again
@@ -334,7 +334,7 @@ def test_one_that_gets_on_with_loading_is_not_given_up() -> None:
         control.pass_ms(control.config.transitions.start_timeout_ms - 50)
         assert control.feed(Loads(M1, loading)) == []
     assert control.running[M1] == loading
-    control.feed(Loads(M1, loading - 1))  # of a former one, which says nothing of this one
+    control.feed(Loads(M1, loading - 1))  # from an earlier incarnation, so it is ignored
     control.pass_ms(control.config.transitions.start_timeout_ms + 50)
     assert Stop(M1, loading) in control.said
     control.silent.clear()
@@ -342,7 +342,7 @@ def test_one_that_gets_on_with_loading_is_not_given_up() -> None:
 
 
 def test_one_that_joins_when_it_was_given_up_already_is_not_taken() -> None:
-    """Its Join was on its way when it was stopped; another one will be started in its place."""
+    """The process was stopped while its Join was in flight; a replacement will be started."""
     control = served()
     control.silent.add(M1)
     control.die(M1)
@@ -433,7 +433,7 @@ def test_newcomers_are_dismissed_when_a_role_dies() -> None:
 
 
 def leaving(control: Control) -> int:
-    """Let matcher 1 leave, which owes something still; return its incarnation."""
+    """Start removing matcher 1 while it still has pending work; return its incarnation."""
     incarnation = control.running[M1]
     control.ask("scale", matchers=1, strategy="all_at_once")
     while not control.sent(Commit):
@@ -564,7 +564,7 @@ def test_a_role_that_dies_when_it_has_come_again_is_replaced_at_once() -> None:
 
 
 def test_the_connection_points_go_on_though_the_coordinator_dies_behind_its_decision() -> None:
-    """The end of the recovery is on disk; that it was said to anybody is not known."""
+    """The end of the recovery is persisted, but the new coordinator cannot know whether it was announced."""
     control = served()
     control.die(M1)
     to(control, "rebuild")

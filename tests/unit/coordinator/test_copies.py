@@ -1,4 +1,4 @@
-"""Copies of the matchers at the coordinator: scaling the grid, failover without a new process, and the repair."""
+"""Matcher replicas at the coordinator: scaling the grid, failover without a new process, and repair."""
 
 from __future__ import annotations
 

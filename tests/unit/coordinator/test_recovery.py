@@ -1,4 +1,4 @@
-"""The phases of a recovery, and how starts of processes are tried again."""
+"""The phases of a recovery, and retries of failed process starts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Numbers in operators' requests: the first and the last that are allowed are, and those beside them are not."""
+"""Boundary values in admin requests: the minimum and maximum are accepted, and values beyond them are rejected."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ROOF = {"client_id": "roof"}
 
 
 def asked(command: str, arguments: dict[str, Any]) -> Answer | None:
-    """Return the answer, None if the question was passed on."""
+    """Return the coordinator's answer, or None if it forwarded the request."""
     machine = serving()
     machine.handle(Received(Peer(CONNECTION_POINT, 0), SessionOpened("roof", CLIENT, 1)))
     busiest = [(subscription_id(CLIENT, number), 10_000) for number in range(BUSIEST_MAX + 1)]

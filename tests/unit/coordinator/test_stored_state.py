@@ -1,4 +1,4 @@
-"""What the coordinator writes down comes back as it was."""
+"""The coordinator's persisted state survives a round trip unchanged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Targets: which slots are meant, what is refused, and the views on the way there."""
+"""Scaling targets: slot selection, rejected targets, and the intermediate views that lead to a target."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_a_full_layer_can_still_have_a_slice_replaced() -> None:
 
 
 def steps(start: View, target: Slots, groups: int, full: tuple[int, ...] = ()) -> list[View]:
-    """Return the views that lead there, as the coordinator makes them."""
+    """Return the sequence of views that the coordinator builds to reach the target."""
     views: list[View] = []
     now = start
     while True:

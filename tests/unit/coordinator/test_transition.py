@@ -1,4 +1,4 @@
-"""A view change as the coordinator sees it: who is told what in each phase, and whose answer ends it."""
+"""A view change at the coordinator: the messages sent in each phase, and the replies that complete the phase."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def transition(park: bool = False) -> Transition:
 
 
 def told(out: list[Instruction]) -> tuple[list[Peer], Message]:
-    """Return who is told, and the one message that all are."""
+    """Return the recipients, and the single message that all of them are sent."""
     peers, messages = [], []
     for one in out:
         assert isinstance(one, Send)
@@ -51,7 +51,7 @@ def told(out: list[Instruction]) -> tuple[list[Peer], Message]:
 
 
 def answer(machine: Transition, peers: tuple[Peer, ...], message: Message) -> TransitionPhase | None:
-    """All say it; all but the last in vain."""
+    """Deliver the message from each peer; assert that only the last one advances the transition."""
     for peer in peers[:-1]:
         assert machine.answered(peer, message) is None
     return machine.answered(peers[-1], message)

@@ -1,4 +1,4 @@
-"""The coordinator hands the users to the connection points, and knows where they are in force."""
+"""The coordinator distributes the users to the connection points and tracks which have applied them."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ def told(control: Control, peer: Peer) -> list[Any]:
 
 
 def hand(control: Control, document: bytes) -> Any:
-    """Hand new users over, as `kittiwake up` does; return the answer."""
+    """Send a users document as `kittiwake up` does; return the answer."""
     return control.ask("users", document=base64.b64encode(document).decode())
 
 
 def starting() -> Control:
-    """Return a cluster with two connection points that has not been told who its users are."""
+    """Return a cluster with two connection points that has not received its users yet."""
     control = Control(layers(connection_points=2))
     control.machine = Coordinator(control.config, awaits_users=True)
     control.running, control.pending, control.said = {}, [], []

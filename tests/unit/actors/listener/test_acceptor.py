@@ -1,4 +1,4 @@
-"""The client port: taken before it is opened, closed to newcomers for a while, one connection a turn."""
+"""The client port: binding before accepting, pausing accepts, and one accept per event loop iteration."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LOOPBACK = "127.0.0.1"
 
 
 class Greeting(asyncio.Protocol):
-    """Says hello to whoever is accepted."""
+    """Sends a greeting on each accepted connection."""
 
     def connection_made(self, transport: Any) -> None:
         transport.write(b"hello")
@@ -39,7 +39,7 @@ async def acceptor() -> AsyncIterator[tuple[Acceptor, int]]:
 
 
 async def greeted(port: int, patience_s: float = 5.0) -> bool:
-    """Tell whether who connects now is accepted in time."""
+    """Return whether a new connection is accepted within `patience_s`."""
     reader, writer = await asyncio.open_connection(LOOPBACK, port)
     try:
         async with asyncio.timeout(patience_s):

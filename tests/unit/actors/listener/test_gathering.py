@@ -1,4 +1,4 @@
-"""Which reads of clients wait for a batch, and which go to the machine at once."""
+"""Which client reads are batched, and which reach the state machine immediately."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NOW_US = 10_000_000
 
 
 async def busy(wait_ms=1):
-    """Return a gathering with 400 clients, of which the last ones have just sent something, and its events."""
+    """Return a read batcher with 400 clients, the last of which have just sent data, and its list of events."""
     events = []
     gathering = Gathering(events.append)
     gathering.wait_ms = wait_ms

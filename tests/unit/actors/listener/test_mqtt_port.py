@@ -1,4 +1,4 @@
-"""The port for MQTT: unchanged clients over TCP, TLS and WebSocket, which port it is, whose web pages may connect."""
+"""The MQTT listener: standard clients over TCP, TLS and WebSocket, port selection, and allowed origins."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def serving(**sections: Any) -> AsyncIterator[tuple[Sockets, int]]:
 
 
 async def program(*command: str) -> str:
-    """Run a program to its end, which must be a good one; return what it prints."""
+    """Run a program, assert that it succeeds, and return its output."""
     process = await asyncio.create_subprocess_exec(*command, stdout=-1, stderr=-1)
     out, complaints = await process.communicate()
     assert (process.returncode, complaints) == (0, b"")
@@ -148,10 +148,10 @@ def test_which_port_it_is() -> None:
     assert _mqtt_port(2, Config(mqtt=MqttSettings(port=2000)), "") == (LOOPBACK, 2002, False)
     assert _mqtt_port(2, Config(mqtt=MqttSettings(port=0)), "") == (LOOPBACK, 0, False)
     assert _mqtt_port(0, Config(mqtt=MqttSettings(enabled=False)), "") is None
-    # As the former incarnation, whose clients look for it there.
+    # Reuse the previous incarnation's port, because its clients reconnect there.
     assert _mqtt_port(2, Config(), f"{LOOPBACK}:7402 {LOOPBACK}:4711") == (LOOPBACK, 4711, True)
     assert _client_port(2, Config(), f"{LOOPBACK}:7402 {LOOPBACK}:4711") == (LOOPBACK, 7402)
-    # Clients of our own may have been told to come to 1883 and the ports behind it.
+    # Native clients may have been redirected to port 1883 or the ports after it.
     assert _mqtt_port(0, Config(client_port=ClientPort(port=1880)), "") == (LOOPBACK, 0, True)
     public = ClientPort(host="0.0.0.0", insecure=True)
     assert _mqtt_port(0, Config(client_port=public), "") is None

@@ -1,4 +1,4 @@
-"""A connection point raises its limit of open files, and takes no more clients than fit."""
+"""A connection point raises its open-file limit and accepts only as many clients as that limit allows."""
 
 from __future__ import annotations
 

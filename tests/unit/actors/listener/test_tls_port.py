@@ -1,4 +1,4 @@
-"""The client port with TLS: who gets in, who does not, and certificates that are replaced while clients stay."""
+"""TLS on the client port: accepted and rejected clients, and certificate rotation without disconnects."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def serving(port: ClientPort) -> AsyncIterator[Sockets]:
     """Run a cluster whose client port is open."""
     async with sockets(client_port=port) as cluster:
         while not cluster.shells[Peer(CONNECTION_POINT, 0)].clients.acceptor.is_open:  # type: ignore[union-attr]
-            await asyncio.sleep(0.001)  # the coordinator serves before the connection point has heard of it
+            await asyncio.sleep(0.001)  # the coordinator starts serving before the connection point is notified
         yield cluster
 
 
@@ -71,7 +71,7 @@ def files_of(cluster: Sockets) -> CertificateFiles:
 
 
 async def serves(client: Client, number: int) -> None:
-    """See that a client gets what it publishes."""
+    """Assert that the client receives its own publication."""
     subscription = await client.subscribe(f"number == {number}")
     await client.publish({"number": number})
     assert (await anext(subscription)).attributes == {"number": number}
@@ -123,7 +123,7 @@ async def test_a_client_with_tls_at_a_port_without_is_told_so(
 
 @conversation
 async def test_handshakes_that_fail_disturb_nobody(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
-    """They are cut at any byte, or are nonsense; all count as failures, and the log names the reasons, ten a second."""
+    """Truncated and garbage handshakes all count as failures; the log gives at most ten reasons per second."""
     rng = random.Random(1)
     context = ssl.create_default_context(cafile=authority.file)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -217,7 +217,7 @@ async def test_a_client_refuses_an_expired_certificate_and_one_of_others(
 
 @conversation
 async def test_a_new_certificate_takes_effect_while_clients_stay(authority: Authority, tmp_path: Path) -> None:
-    """Clients that are connected stay so and notice nothing, while new ones are shown the new certificate."""
+    """Existing connections are unaffected, and new connections get the new certificate."""
     (tmp_path / "new").mkdir()
     successor = Authority(tmp_path / "new", "successor")
     pair = authority.certificate(LOOPBACK)
@@ -312,7 +312,7 @@ def test_the_end_of_a_certificate_is_read_as_the_library_reads_it(authority: Aut
 
 @asynccontextmanager
 async def listening(files: TlsFiles) -> AsyncIterator[tuple[int, list[Event]]]:
-    """Open a client port without a machine; give its number, and what the machine would have been told."""
+    """Open a client port without a state machine; yield the port number and the list of events it emits."""
     told: list[Event] = []
     clients = Clients(told.append, (LOOPBACK, 0), CertificateFiles(files))
     _, port = await clients.bind()
@@ -365,7 +365,7 @@ async def test_the_machine_learns_who_a_client_is_by_its_certificate(authority: 
 
 @conversation
 async def test_who_spoke_last_is_served_first(authority: Authority) -> None:
-    """Whoever has left meanwhile costs no handshake."""
+    """A client that disconnected while waiting costs no handshake."""
     certificate, key = map(str, authority.certificate(LOOPBACK))
     shared = Handshakes(CertificateFiles(TlsFiles(certificate=certificate, key=key)), lambda address, reason: None)
     order: list[int] = []

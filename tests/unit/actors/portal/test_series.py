@@ -1,4 +1,4 @@
-"""A station's newest reading, running means and crossings, against plain evaluation."""
+"""A station's latest reading, running means and threshold crossings, compared with a naive computation."""
 
 import math
 import random

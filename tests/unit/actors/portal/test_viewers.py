@@ -1,4 +1,4 @@
-"""Viewers and their pictures: sharing, changes of question, slow browsers, limits."""
+"""Portal viewers: shared results, query changes, slow browsers and limits."""
 
 import json
 import random
@@ -22,7 +22,7 @@ def ask(quantity="no2", area=None, number=1):
 
 
 class Browser:
-    """Applies frames as the page does, and fails on any that comes out of turn."""
+    """Applies frames as the portal page does, and fails on an out-of-order frame."""
 
     def __init__(self, portal):
         self.portal, self.viewer = portal, portal.join("here")

@@ -1,4 +1,4 @@
-"""Passwords are hashed in a thread, one after the other; a directory is asked over HTTP, on a server of this test."""
+"""Authentication: sequential password hashing in a thread, and HTTP directory lookups against a test server."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Check:
 
 
 class Answers:
-    """Takes answers from any thread."""
+    """Collects authentication results from any thread."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -86,7 +86,7 @@ async def test_what_waits_is_given_up_at_the_end() -> None:
 async def directory(
     answer: bytes, asked: list[bytes], context: ssl.SSLContext | None = None, host: str = "127.0.0.1"
 ) -> AsyncIterator[int]:
-    """Serve one answer to all, or none at all; yield the port."""
+    """Run a server that gives every request the same response, or none; yield its port."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")

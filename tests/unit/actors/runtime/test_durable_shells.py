@@ -1,4 +1,4 @@
-"""Durable sessions over sockets and files: a cluster that stops and one that starts in the same data directory."""
+"""Durable sessions survive a cluster restart in the same data directory, using real sockets and files."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.conversation import conversation
 
 
 async def started(directory: Path, name: str) -> Sockets:
-    """Start a cluster; its coordinator knows of none before."""
+    """Start a cluster whose coordinator has no state from an earlier run."""
     config = Config(
         client_port=ClientPort(port=0),
         data_directory=str(directory),
@@ -102,7 +102,7 @@ def test_the_next_cluster_has_what_is_valid(tmp_path: Path) -> None:
 
 
 class Recorder:
-    """A machine that asks for a portion to be stored whenever it is told to drain for the first time."""
+    """A state machine that requests one batch write on its first drain event."""
 
     def __init__(self) -> None:
         self.heard: list[Event] = []
@@ -113,7 +113,7 @@ class Recorder:
 
 
 def stored(machine: Recorder) -> bool:
-    """Tell whether it was told; events of two kinds may be equal, as they are tuples."""
+    """Return whether the write was confirmed. Checks the type, because events are tuples and can compare equal."""
     return any(isinstance(one, Stored) and one.upto == 1 for one in machine.heard)
 
 

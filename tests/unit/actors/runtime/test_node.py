@@ -1,4 +1,4 @@
-"""How busy a node is, by what its kernel says."""
+"""Measuring a node's load from kernel statistics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A shell whose loop runs no timers, as it has too many sockets to read, still ticks and sends."""
+"""A shell still ticks and sends when socket reads starve its event loop's timers."""
 
 import asyncio
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""What many lanes bring at once is taken in turns: none keeps the machine from its ticks, nor others from theirs."""
+"""A shell reads busy lanes in turn, so that no lane starves the state machine's ticks or the other lanes."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ DRAINED = -1
 
 
 class Story:
-    """What a shell hands to its machine: (layer, number) of a message, DRAINED in the place of the number for the end
-    of a turn. each: called after a message.
+    """Records the messages that a shell passes to its state machine as (layer, number), or (layer, DRAINED) at the end
+    of a turn. `each` is called after every message.
     """
 
     def __init__(self, actor: Actor, turn_ns: int | None, each: Callable[[int], None] = lambda number: None) -> None:
@@ -48,16 +48,16 @@ class Story:
         return self._tell(event)
 
     def of(self, layer: str) -> list[int]:
-        """Return the numbers of one peer's messages, in the order in which they were told."""
+        """Return the numbers of one peer's messages, in delivery order."""
         return [number for one, number in self.told if one == layer]
 
     async def until(self, *layers: str) -> None:
-        """Wait until all has come of these peers."""
+        """Wait until all messages from these layers have arrived."""
         while any(len(self.of(layer)) < COUNT for layer in layers):
             await asyncio.sleep(0.001)
 
     def turns(self) -> list[int]:
-        """Return how many messages there were in each turn that had any."""
+        """Return the message count of each non-empty turn."""
         counts = [0]
         for _, number in self.told:
             if number == DRAINED:
@@ -68,7 +68,7 @@ class Story:
 
 
 def send_all(sender: Actor, to: Actor) -> None:
-    """Send numbered messages, all in one piece."""
+    """Send numbered messages in a single write."""
     sender.shell.perform([Send(to.peer, Delivered([number])) for number in range(COUNT)])
 
 
@@ -77,7 +77,7 @@ def link(of: Actor, to: Actor) -> PeerLink:
 
 
 def reads(of: Actor, to: Actor) -> bool:
-    """Tell whether the lane's socket is read."""
+    """Return whether reading from the lane's socket is enabled."""
     protocol = link(of, to).protocol
     assert protocol is not None
     transport = protocol._transport
@@ -87,7 +87,7 @@ def reads(of: Actor, to: Actor) -> bool:
 
 @conversation
 async def test_what_comes_at_once_is_taken_in_turns_between_which_others_have_theirs() -> None:
-    """With no time at all a turn has one message; nothing is read before what was read is taken."""
+    """With a zero time budget each turn handles one message, and reads pause until the buffer is empty."""
     async with actors((MATCHER, 1), (ACCESS_POINT, 1)) as (one, other):
         await other.connect(one)
         passes: list[int] = []

@@ -1,4 +1,4 @@
-"""Shells and lanes over loopback sockets, a whole cluster of them in one process: lanes that are cut lose nothing."""
+"""An in-process cluster of shells over loopback sockets: disconnecting a lane loses no messages."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ SECRET = secrets.token_bytes(32)
 
 
 class Sockets:
-    """A cluster whose roles are shells on this loop.
+    """A cluster whose roles run as shells on the current event loop.
 
-    failures: what machines raised. broken: slots that cannot be started. ended: those that were, by their names.
+    failures: exceptions from state machines. broken: slots that fail to start. ended: names of stopped roles.
     """
 
     def __init__(self, config: Config, directory: Path) -> None:
@@ -121,7 +121,7 @@ class Sockets:
         self.stop(peer, incarnation)
 
     async def die(self, peer: Peer) -> None:
-        """A role ends with all that is in it, and the coordinator is told."""
+        """Kill a role, losing its state, and notify the coordinator."""
         incarnation = self.incarnations.pop(peer)
         del self.roles[peer]
         await self.shells.pop(peer).stop()
@@ -171,7 +171,7 @@ class Sockets:
 
 
 PATIENT = Timing(role_lost_ms=60_000)
-"""All of these clusters are in one process, which a machine that runs other tests as well may let wait."""
+"""A long failure timeout, because a busy test host can stall the one process that runs the whole cluster."""
 
 
 @asynccontextmanager
@@ -213,7 +213,7 @@ async def test_a_cluster_over_sockets_delivers() -> None:
 
 @conversation
 async def test_lanes_that_are_cut_lose_and_double_nothing() -> None:
-    """Any end of any lane is cut, again and again, while three publishers publish and filters change."""
+    """Random lane ends are disconnected repeatedly while three publishers publish and filters change."""
     rng = random.Random(1)
     total = 4000
     async with sockets(layers=MANY) as cluster:
@@ -289,7 +289,7 @@ async def test_a_stranger_at_a_lane_port_disturbs_nobody() -> None:
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 @conversation
 async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp_path: Path) -> None:
-    """What it would not read stays within bounds, and others go on; once it reads, it gets all of it."""
+    """Unread output stays bounded and other clients continue. Once the client reads, it receives everything."""
     flow = Flow(flight_bytes=1 << 16)
     port_settings, way, options = ClientPort(port=0), {}, {}
     if has_tls:
@@ -302,7 +302,7 @@ async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp
         host, _, port = cluster.doors[0].removeprefix("kittiwake://").rpartition(":")
         shell = cluster.shells[Peer(CONNECTION_POINT, 0)]
         while shell.clients.acceptor is None or not shell.clients.acceptor.is_open:
-            await asyncio.sleep(0.001)  # the coordinator serves before the connection point has heard of it
+            await asyncio.sleep(0.001)  # the coordinator starts serving before the connection point is notified
         reader, writer = await asyncio.open_connection(host, int(port), limit=4096, **way)
         writer.write(encode_frame(Hello(VERSION, "deaf", 1, 10)))
         requests = 60_000
@@ -385,7 +385,7 @@ async def test_layers_grow_and_shrink_under_traffic() -> None:
         assert got == list(range(sent))
         assert publisher.reconnections == subscriber.reconnections == 0
         while len(cluster.roles) > 4:
-            await asyncio.sleep(0.01)  # it is done once the view is; those that leave may take longer
+            await asyncio.sleep(0.01)  # the operation ends with the view change; departing slices may stop later
         assert {(peer.layer, peer.slot) for peer in cluster.roles} == {
             (CONNECTION_POINT, 0),
             (ACCESS_POINT, 0),
@@ -439,13 +439,13 @@ async def test_roles_that_die_under_traffic_are_brought_back_and_nothing_is_lost
         done = True
         await publishing
         while not reading.done():
-            # The subscriber may be back later than the publisher, and gets nothing of before.
+            # The subscriber may reconnect after the publisher, and misses whatever was published before that.
             await publisher.publish({"n": -1, "rest": 0})
             await asyncio.wait([reading], timeout=0.1)
         await reading
         assert got == sorted(set(got)), "in order, and once"
         assert publisher.reconnections == subscriber.reconnections == 1, "its door was opened again where it was"
-        # The subscriber's session went down with its connection point; what is lost is of that time alone.
+        # The subscriber's session died with its connection point; only messages from that outage may be missing.
         missing = sorted(set(range(sent)) - set(got))
         assert missing == [] or missing == list(range(missing[0], missing[-1] + 1))
         status = await cluster.admin.status()
@@ -477,7 +477,7 @@ async def test_what_cannot_be_started_ends_the_operation_and_nothing_else() -> N
 
 
 class Script:
-    """A handler that does what it is told. events: what it has been told, without ticks and drains."""
+    """A scripted event handler. `events` records its input, except ticks and drains."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
@@ -488,7 +488,7 @@ class Script:
         return []
 
     def count(self, event: Event) -> int:
-        """Return how often it was told this; events of two kinds may be equal, as they are tuples."""
+        """Count this event, also comparing types, because events are tuples and can compare equal across types."""
         return sum(type(one) is type(event) and one == event for one in self.events)
 
     async def until(self, event: Event) -> None:
@@ -497,7 +497,7 @@ class Script:
 
 
 class Actor:
-    """A scripted shell, and how to reach it."""
+    """A scripted shell and its address."""
 
     def __init__(self, layer: str, incarnation: int = 1) -> None:
         self.script = Script()
@@ -561,7 +561,7 @@ async def test_flushed_waits_for_a_lane_without_a_connection_until_it_is_let_go_
 
 @conversation
 async def test_who_asks_to_be_drained_after_a_rest_has_one_whatever_else_comes() -> None:
-    """A turn that took a while is followed by as long a rest, in which others' turns say so."""
+    """A slow turn is followed by an equally long pause, which turns triggered by other events do not cancel."""
     async with actors((MATCHER, 1)) as (one,):
         drains: list[bool] = []
 
@@ -616,7 +616,7 @@ async def test_a_peer_that_never_was_is_a_mistake() -> None:
 
 
 class Recorder:
-    """A supervisor that writes down what it is asked for. full: the disk is."""
+    """A fake supervisor that records its requests. `full` simulates a full disk."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, Any]] = []
@@ -701,7 +701,7 @@ async def test_a_coordinator_of_a_later_life_is_found_at_the_same_address() -> N
         await first.script.until(Received(role.peer, Delivered([2])))  # the same lane goes on
         await first.shell.stop()
         await role.script.until(LaneDown(first.peer))
-        role.shell.perform([Send(first.peer, Delivered([3]))])  # lost with the life that it was for
+        role.shell.perform([Send(first.peer, Delivered([3]))])  # lost, because the recipient's incarnation has ended
         second = Actor(COORDINATOR, 2)
         await second.shell.listen(LOOPBACK, place.port)
         await second.script.until(LaneUp(role.peer))

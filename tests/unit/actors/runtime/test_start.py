@@ -1,4 +1,4 @@
-"""Where a connection point listens, and what clients are told of it."""
+"""A connection point's listen address, and the address advertised to clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The handshake of a lane over loopback sockets: who gets in, who does not, and what either end learns of it."""
+"""The lane handshake over loopback sockets: accepted and rejected peers, and what each end reports."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ encode = msgspec.msgpack.encode
 
 
 class End:
-    """One end: what its protocols said. received: what it tells the peer of its receiving half; None fences."""
+    """Records one lane end's callbacks. `received` is the receive state it reports; None fences the peer."""
 
     def __init__(self, own: Identity, *, secret: bytes = SECRET, target: Identity | None = None) -> None:
         self.own = own
@@ -80,7 +80,7 @@ class End:
         self.changed.set()
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Wait until something that this end was told makes the condition true."""
+        """Wait until the condition holds, rechecking after each callback on this end."""
         async with asyncio.timeout(120):
             while not condition():
                 self.changed.clear()
@@ -94,7 +94,7 @@ async def listening(end: End) -> tuple[asyncio.Server, int]:
 
 
 def conversation(work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Run a test on a loop of its own, in which every connection is closed at the end."""
+    """Run a test on its own event loop, and close all connections afterwards."""
 
     def test() -> None:
         asyncio.run(work())
@@ -105,7 +105,7 @@ def conversation(work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], 
 
 
 async def meet(listener: End, dialler: End, then: Callable[[], Awaitable[None]]) -> None:
-    """Let the one dial the other, wait for `then`, and close both."""
+    """Connect the dialler to the listener, await `then`, and close both."""
     server, port = await listening(listener)
     dialling, _ = await asyncio.get_running_loop().create_connection(dialler.protocol, "127.0.0.1", port)
     try:
@@ -157,7 +157,7 @@ async def test_frames_pass_in_both_directions() -> None:
 
 @conversation
 async def test_frames_right_behind_ready_are_frames() -> None:
-    """A listener with a backlog sends it at once: it arrives in one piece with the end of the handshake."""
+    """A listener with a backlog sends it immediately, in the same read as the end of the handshake."""
     listener, dialler = End(EXIT_0), End(MATCHER_0, target=EXIT_0)
     lane = Lane()
     lane.send(b"small")
@@ -180,7 +180,7 @@ async def test_frames_right_behind_ready_are_frames() -> None:
 
 @conversation
 async def test_a_dialler_without_the_secret_is_refused() -> None:
-    """It finds that the listener cannot know its secret, and says nothing more."""
+    """The dialler detects that the listener has a different secret, and sends nothing more."""
     listener, dialler = End(EXIT_0), End(MATCHER_0, secret=b"guess", target=EXIT_0)
 
     async def refused() -> None:
@@ -259,7 +259,7 @@ def framed(body: bytes) -> bytes:
 
 
 async def strange_caller(listener: End, said: bytes, then: Callable[[bytes], bytes] | None = None) -> bytes:
-    """Say something to a listener, perhaps answer what comes, and return all it says until it hangs up."""
+    """Send raw bytes to a listener, optionally reply to its response, and return all it sends until it closes."""
     server, port = await listening(listener)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(said)
@@ -327,7 +327,7 @@ def test_the_first_characters_of_another_protocol_are_a_frame_too_large() -> Non
 
 @pytest.mark.parametrize("kind", ["guess", "replay", "reflection"])
 def test_a_caller_that_only_pretends_is_not_answered(kind: str) -> None:
-    """guess: a proof of noise; replay: one from another conversation; reflection: the listener's own."""
+    """guess: a random proof; replay: a proof from another handshake; reflection: the listener's own proof."""
     listener = End(EXIT_0)
 
     def answer(heard: bytes) -> bytes:
@@ -358,7 +358,7 @@ def test_silence_ends_the_connection(said: bytes, monkeypatch: pytest.MonkeyPatc
 
 
 async def strange_listener(dialler: End, say: Callable[[bytes], bytes]) -> None:
-    """Answer a dialler's call with something; wait until it gives up."""
+    """Reply to a dialler's handshake with raw bytes, and wait until the dialler disconnects."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(say(await reader.read(4096)))

@@ -1,4 +1,4 @@
-"""The Ray that we start: its token, its environment, and that nothing of a start that is broken off is left."""
+"""Starting a local Ray instance: its token, its environment, and cleanup after an interrupted start."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RAY_AUTH_MODE", "token")
     for name in ("RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"):
-        monkeypatch.setenv(name, "")  # to have it back as it was
+        monkeypatch.setenv(name, "")  # so that monkeypatch restores the variable
         monkeypatch.delenv(name)
     return tmp_path
 
@@ -121,7 +121,7 @@ def test_a_node_with_another_address_than_loopback_is_stopped(fake_ray):
 
 
 def test_a_process_of_ray_that_listens_beyond_loopback_is_stopped(fake_ray, monkeypatch):
-    """The web page's socket, which this process had before, is no reason."""
+    """The portal's socket, which this process opened earlier, does not trigger the check."""
     sockets = [Listener(os.getpid(), "0.0.0.0", 7380)]
     monkeypatch.setattr(module, "listeners", lambda pids: [one for one in sockets if one.pid in pids])
     module.LocalRay(fake_ray).start()
@@ -154,7 +154,7 @@ def test_a_signal_ends_the_start_but_never_half_connected(fake_ray, number, mome
 
 
 def test_a_node_that_has_ended_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ray itself waits for it for a minute."""
+    """Ray alone would wait a minute for the dead node."""
 
     class Client:
         def __init__(self, address: str) -> None:
@@ -187,4 +187,4 @@ def test_a_process_is_ended_with_all_that_it_has_started() -> None:
         end_tree(process.pid)
         process.wait(60)
         assert process.stdout.read() == "", "the child had the other end, and is gone as well"
-    end_tree(process.pid)  # one that has ended is no trouble
+    end_tree(process.pid)  # ending a dead process is harmless

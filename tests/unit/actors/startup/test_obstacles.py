@@ -1,4 +1,4 @@
-"""What is in the way of a cluster is told before anything is started, with who has it and which setting helps."""
+"""Pre-start checks report each conflict, the process that holds the resource, and the setting to change."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ from tests.unit.client.certificates import Authority
 
 
 def config(directory: Path, **settings: Any) -> Config:
-    """Return a configuration with its data there, and any free ports."""
+    """Return a configuration that uses this data directory and any free ports."""
     free = {"client_port": ClientPort(port=0), "metrics": Metrics(port=0)}
     return Config(data_directory=str(directory), **(free | settings))
 
 
 @pytest.fixture
 def taken() -> Iterator[int]:
-    """A port at which this process listens."""
+    """Yield a port on which this process is already listening."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         yield int(server.getsockname()[1])
 
@@ -109,7 +109,7 @@ with socket.create_server(("127.0.0.1", 0)) as server:
 
 
 def test_a_port_of_another_cluster_is_told_with_its_name(tmp_path: Path) -> None:
-    """A process that the cluster's first one has started listens."""
+    """The listener is a child of the cluster's main process."""
     first = config(tmp_path / "first")
     write_run_file(first, RunFile("first", os.getpid(), "127.0.0.1", 1, "", []))
     command = [sys.executable, "-c", LISTENING]
@@ -173,7 +173,7 @@ def test_a_metrics_port_that_is_taken_is_told_and_nothing_is_refused(tmp_path: P
 
 def test_a_folder_that_nothing_can_be_written_to_is_told_with_what_chooses_another(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    folder = tmp_path / "file" / "data"  # as root, permissions are in nobody's way
+    folder = tmp_path / "file" / "data"  # a file as parent fails even for root, unlike permissions
     said = f"{re.escape(str(folder))}: the folder is not writable .*; `--directory` or data_directory chooses another"
     with pytest.raises(KittiwakeError, match=said):
         asyncio.run(check_start(config(folder)))

@@ -1,4 +1,4 @@
-"""What takes long is said once, when it does."""
+"""A slow startup step is reported once, and only if it is slow."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Of what Ray prints, the lines of our own processes come out, on stderr."""
+"""Lines from Kittiwake's own processes are picked out of Ray's output and written to stderr."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clusters that run on this machine are found by what they leave there, and one that is gone is not."""
+"""Local clusters are discovered through their run files, and dead clusters are ignored."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from cluster.errors import KittiwakeError
 
 @pytest.fixture(autouse=True)
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty home, in which no other cluster runs."""
+    """Use an empty home directory, so that no other cluster is discovered."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     return tmp_path / "home"
 
 
 def cluster(folder: Path, pid: int | None = None, **settings: object) -> Config:
-    """Leave what a cluster leaves that this process, or another one, keeps up."""
+    """Write the run files of a cluster owned by process `pid`, by default this process."""
     config = Config(name=folder.name, data_directory=str(folder), **settings)
     write_run_file(config, RunFile(folder.name, pid or os.getpid(), "127.0.0.1", 1, "00", []))
     return config

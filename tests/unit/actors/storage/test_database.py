@@ -1,4 +1,4 @@
-"""An SQLite file that another process has open: the trouble says who may have the lock."""
+"""The error for a locked SQLite file names the possible holder of the lock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A full disk makes writers wait, is visible, and ends no process."""
+"""A full disk blocks writers and is reported, but crashes no process."""
 
 import asyncio
 import errno

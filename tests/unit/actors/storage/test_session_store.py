@@ -1,4 +1,4 @@
-"""The durable sessions' file: what was written is read, the same as from the disk that there is without a disk."""
+"""The durable session store reads back what was written, and agrees with its in-memory counterpart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The coordinator's memory on disk: what was written is there again, and what is no memory is said to be none."""
+"""The coordinator's state store reads back what was written, and reports invalid files."""
 
 from __future__ import annotations
 
@@ -203,7 +203,7 @@ def test_a_write_that_fails_changes_nothing(tmp_path: Path) -> None:
     with opened(path) as store:
         store.write(encode_state(MEMORY), operation(1))
         pages = store._database.execute("PRAGMA page_count").fetchone()[0]
-        store._database.execute(f"PRAGMA max_page_count = {pages}")  # as a full disk is
+        store._database.execute(f"PRAGMA max_page_count = {pages}")  # simulate a full disk
         with pytest.raises(StoreError, match="full"):
             store.write(b"y" * 100_000, operation(1, state="done"))
         memory, history = store.read()

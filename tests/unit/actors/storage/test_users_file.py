@@ -1,4 +1,4 @@
-"""The file with the users: when a cluster must not start, what the coordinator gets, and who may write meanwhile."""
+"""The users file: errors that prevent startup, updates sent to the coordinator, and concurrent writers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def text_with(*names: str) -> str:
 
 
 def started() -> UserCluster:
-    """Return a cluster that has just started, and was not told who its users are."""
+    """Return a newly started cluster that has not received its users yet."""
     cluster = UserCluster()
     cluster.control.machine._shared.stored.users = None
     return cluster
@@ -51,7 +51,7 @@ def settings(path: Path, **port: Any) -> Config:
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    """Let the keeper look until this holds."""
+    """Let the users-file watcher poll until the condition holds."""
     async with asyncio.timeout(30):
         while not holds():
             await asyncio.sleep(0)
@@ -172,7 +172,7 @@ def test_a_file_is_written_whole_for_its_owner_alone(path: Path) -> None:
 
 
 def with_tokens(path, issuer="i"):
-    """Write a file that names keys; return the file with the keys."""
+    """Write a users file that refers to token keys; return the path of the key file."""
     write_users(path, text_with("anna") + f"tokens: {{issuer: {issuer}, audience: a, keys: jwks.json}}\n")
     return path.with_name("jwks.json")
 

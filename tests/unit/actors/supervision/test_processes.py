@@ -1,4 +1,4 @@
-"""The processes of roles run as everybody else's do, though Ray starts its workers behind all others."""
+"""Role processes run at normal priority, although Ray lowers the priority of its workers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ print(began, *sorted(os.getpriority(os.PRIO_PROCESS, int(one)) for one in os.lis
 
 
 def told(forbidden: bool) -> tuple[str, set[str], str]:
-    """Return the nice value at which a process began, 5 or more, those of its threads then, and what it logged."""
+    """Return a process's initial nice value (5 or more), its threads' final nice values, and its log."""
     done = subprocess.run(
         [sys.executable, "-c", STORY.format(forbidden=forbidden)], capture_output=True, text=True, check=True
     )

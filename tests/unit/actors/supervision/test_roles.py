@@ -1,4 +1,4 @@
-"""The process of a slice, without Ray: it loads what its layer needs, and can become a slice before it is warm."""
+"""A slice's process, without Ray: it imports what its layer needs and can take a role before warm-up ends."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.conversation import conversation
 
 
 class Loading:
-    """What is loaded: each portion waits for leave. begun: portions, in order. started: layers."""
+    """A fake loader whose steps block until released. begun: steps in order. started: layers started."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.begun: list[str] = []

@@ -1,4 +1,4 @@
-"""Access point, matcher, exit point and the role around them in a recovery: what is void, and what is begun anew."""
+"""Access point, matcher, exit point and role during recovery: which state is discarded and which is restarted."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Access:
         assert self.machine.handle(recover(at(epoch, self.view))) == []
 
     def published(self, *by: Peer) -> list[tuple[int, str, int]]:
-        """Let connection points publish under their slots' names; return what goes on: epoch, name, exit sequence."""
+        """Publish from these connection points, named by slot; return the forwarded (epoch, name, exit sequence)."""
         for peer in by:
             self.tell(peer, publications((f"p{peer.slot}", 1, 1)))
         return [
@@ -288,7 +288,7 @@ def test_results_of_an_earlier_epoch_are_void() -> None:
 
 
 def test_acknowledgements_that_were_due_are_not_sent() -> None:
-    """What they were about is sent again, and acknowledged then."""
+    """The unacknowledged publications are retransmitted and acknowledged afterwards."""
     bench = exits.Bench()
     bench.join(exits.result([exits.run(first=1)]))
     renewed(bench)

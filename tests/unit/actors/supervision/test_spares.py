@@ -1,4 +1,4 @@
-"""Warm processes, with Ray replaced: as many as configured, made up for, taken over by the coordinator's next life."""
+"""The pool of warm spare processes, with Ray mocked: its size, refills, and adoption by a new coordinator."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.conversation import conversation
 
 
 class Method:
-    """A remote method that waits for what the test sets."""
+    """A fake remote method that blocks until the test sets its result."""
 
     def __init__(self, answer: object = None) -> None:
         self.answer: asyncio.Future[object] = asyncio.get_running_loop().create_future()
@@ -30,7 +30,7 @@ class Method:
 
 
 class Actor:
-    """A fake actor; it is warm at once unless it is cold, and dead if there is a reason."""
+    """A fake actor. It is warm immediately unless marked cold, and dead once given a cause of death."""
 
     def __init__(self, reason: str = "", *, cold: bool = False, free: bool = True) -> None:
         error = RuntimeError(reason) if reason else None
@@ -40,7 +40,7 @@ class Actor:
 
 
 class Ray:
-    """What makes and kills them. made: names; those that are made at the same time in any order."""
+    """A fake Ray that creates and kills actors. `made` lists their names; concurrent ones are unordered."""
 
     def __init__(self) -> None:
         self.made: list[str] = []

@@ -1,4 +1,4 @@
-"""The process that stands by, with Ray replaced: made, told of, replaced when it is of no use, and never given up."""
+"""The standby process, with Ray mocked: creation, announcement, replacement when unusable, and endless retries."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.conversation import conversation
 
 
 class Method:
-    """A remote method that answers what the test sets."""
+    """A fake remote method that returns the result set by the test."""
 
     def __init__(self) -> None:
         self.answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -25,7 +25,7 @@ class Method:
 
 
 class Actor:
-    """A fake actor: `stands_by` answers, `last` never does until it dies."""
+    """A fake actor: `stands_by` returns, and `last` blocks until the actor dies."""
 
     def __init__(self, pid: int | None = None) -> None:
         self.stands_by = Method()
@@ -40,7 +40,7 @@ class Actor:
 
 
 class Ray:
-    """What knows actors by name. made: those made, in order."""
+    """A fake Ray with a registry of named actors. `made` lists them in creation order."""
 
     def __init__(self, *to_make: Actor) -> None:
         self.known: dict[str, Actor] = {}
@@ -89,7 +89,7 @@ async def test_it_is_made_once_and_known_as_long_as_it_waits() -> None:
     running = asyncio.create_task(ray.standby().run())
     await _until(lambda: ray.told == [71])
     assert ray.made == [NAMES[1]]
-    # It dies, and Ray starts it anew under the same name: it is looked for, not made.
+    # Ray restarts the dead actor under the same name, so it is looked up instead of created.
     dead, ray.known[NAMES[1]] = ray.known[NAMES[1]], Actor(72)
     dead.die()
     await _until(lambda: ray.told == [71, None, 72])

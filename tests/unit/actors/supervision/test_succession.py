@@ -1,4 +1,4 @@
-"""Who may be the coordinator: one lock, one run, one node; a process that dies lets go of all it held."""
+"""Coordinator exclusivity: one lock, one run and one node. A dead process releases everything it held."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ async def test_a_port_is_waited_for_until_it_is_free_or_the_time_is_over() -> No
         assert not waiting.done()
     await waiting
     await wait_for_port(host, 0, 60.0)  # any port
-    await wait_for_port("203.0.113.1", port, 60.0)  # not ours: whoever opens it says so
+    await wait_for_port("203.0.113.1", port, 60.0)  # not a local address: the later bind reports the error
 
 
 def test_a_look_at_the_lock_comes_more_often_than_anybody_dials() -> None:

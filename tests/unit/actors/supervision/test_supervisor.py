@@ -1,4 +1,4 @@
-"""Who starts and ends processes, with Ray replaced: deaths and failed starts are told, with reasons; stops are not."""
+"""The supervisor, with Ray mocked: it reports crashes and failed starts with reasons, but not requested stops."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HERE = "10.0.0.1"
 
 
 class Method:
-    """A remote method of a fake actor: awaits what the test sets."""
+    """A fake remote method that blocks until the test sets its result."""
 
     def __init__(self, name: str, calls: list[str]) -> None:
         self._name, self._calls = name, calls
@@ -35,7 +35,7 @@ class Method:
 
 
 class Actor:
-    """A fake actor. calls: of its methods, in order."""
+    """A fake actor. `calls` records its method calls in order."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -44,9 +44,9 @@ class Actor:
 
 
 class Bench:
-    """A supervisor, what it told the coordinator's shell, and the fake actors by name.
+    """A supervisor, the events it sent to the coordinator's shell, and its fake actors by name.
 
-    starting: raised by `start` of a role, if not None. held: `start` waits for it.
+    starting: an exception for a role's `start` to raise, or None. held: blocks `start` until released.
     """
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,7 +70,7 @@ class Bench:
         )  # type: ignore[arg-type]
 
     def dispatch(self, event: Event) -> None:
-        """As the coordinator's shell."""
+        """Record an event in place of the coordinator's shell."""
         self.told.append(event)
 
     def _make(self, name: str) -> Any:
@@ -84,7 +84,7 @@ class Bench:
         return self.actors[name]
 
     def _on_loop(self, work: Callable[[], Actor]) -> Actor:
-        """Futures belong to the loop's thread; this runs in another one."""
+        """Run `work` on the event loop's thread, which owns the futures. Called from another thread."""
 
         async def made() -> Actor:
             return work()
@@ -99,7 +99,7 @@ class Bench:
         self.started.append((peer, incarnation, client_address))
 
     async def settle(self) -> None:
-        """Wait until nothing goes on but what waits for an actor."""
+        """Wait until the only remaining tasks are those blocked on an actor."""
         watches = lambda: sum("last" in actor.calls and not actor.last.result.done() for actor in self.actors.values())  # noqa: E731
         async with asyncio.timeout(120):
             while len(self.supervisor._tasks) > watches():
@@ -111,12 +111,12 @@ class Bench:
 
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], Bench]:
-    """Return what makes the bench, once there is a loop."""
+    """Return a factory for the harness, to be called inside a running event loop."""
     return lambda: Bench(tmp_path, monkeypatch)
 
 
 def going(work: Callable[[Bench], Any]) -> Callable[..., None]:
-    """Run a test within a loop, with a bench; nothing may go on behind it."""
+    """Run a test on an event loop with a `Bench`, and check that nothing is left running."""
 
     def test(bench: Callable[[], Bench]) -> None:
         @conversation
@@ -196,7 +196,7 @@ async def test_a_start_that_was_stopped_meanwhile_is_no_failure(bench: Bench) ->
 
 @going
 async def test_a_kill_asks_nobody(bench: Bench) -> None:
-    """One that is stopped by a signal would not answer."""
+    """A process suspended by a signal could not answer a shutdown request."""
     bench.supervisor.spawn(PEER, 9, "")
     await bench.settle()
     bench.supervisor.kill(PEER, 9, HERE, 77)
@@ -231,7 +231,7 @@ def test_the_log_tells_once_who_died_and_who_was_taken_for_dead(
         for incarnation, pid in ((8, 77), (9, 78)):
             made.supervisor.spawn(PEER, incarnation, "")
             await made.settle()
-            if pid == 78:  # it is no more, and the coordinator has it ended when it is told
+            if pid == 78:  # the process is dead, and the coordinator stops it once notified
                 made.actor(incarnation).last.result.set_exception(RuntimeError("it crashed\nat length"))
                 await made.settle()
             made.supervisor.kill(PEER, incarnation, HERE, pid)

@@ -1,4 +1,4 @@
-"""Strangers that fail: no more of them than are allowed in a second, and those who are served pay nothing."""
+"""Failed logins are rate limited per second, without affecting clients that are already connected."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REST = RestAccepting(250)
 
 
 class Door(Edge):
-    """A connection point that allows RATE failures a second; `said` is what it has asked of the port."""
+    """A connection point that allows RATE failed logins per second. `said` records its instructions to the port."""
 
     def __init__(self) -> None:
         config = small_config()

@@ -1,4 +1,4 @@
-"""What strangers send first: each gets a clear code or nothing, and leaves nothing behind."""
+"""A bad first frame from an unauthenticated client gets a clear error code or no reply, and leaks no state."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_hello_that_is_cut_anywhere_is_waited_for_and_then_ended(edge: Edge) -
 
 @pytest.mark.parametrize("place", range(1, len(frames.Hello.__struct_fields__) + 1))
 def test_a_field_of_another_type_is_malformed(edge: Edge, place: int) -> None:
-    """Or it is a value that is refused for itself; never an error of ours."""
+    """The value may instead be rejected as invalid, but never causes an internal error."""
     good = [1, 1, "pza/1", 5, 10, False, 0, 0, 0, "pza", "made"]
     codes = set()
     for value in VALUES:

@@ -1,4 +1,4 @@
-"""Connections, logins and the limits before and after them: each way to be sent off, with its code."""
+"""Connections, logins and their limits: every reason for disconnecting a client, with its error code."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ def test_a_frame_has_ten_seconds_to_be_complete() -> None:
     wire = encode_frame(frames.Pong())
     edge.raw(connection, wire[:3])
     edge.pass_ms(9_000)
-    edge.raw(connection, wire[3:4])  # a trickle does not help
+    edge.raw(connection, wire[3:4])  # sending a byte at a time does not extend the deadline
     edge.pass_ms(1_001)
     assert edge.bye(connection).code == "timeout"
 
@@ -295,7 +295,7 @@ def test_nothing_is_kept_of_clients_that_are_gone() -> None:
 
 
 def test_hostile_bytes_harm_nobody_else() -> None:
-    """Random bytes and cut frames end their own connection, or wait; the machine never raises."""
+    """Random bytes and truncated frames close or stall only their own connection; the state machine never raises."""
     rng = random.Random(7)
     edge = Edge()
     good = edge.login("good")

@@ -1,4 +1,4 @@
-"""Connections with tokens of one subject: each has the role of its own token, and renews it while it stays open."""
+"""Connections whose tokens share a subject each get their own token's role, and renew it without reconnecting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The connection point among clients that want more than their share: turns, unread answers, changes under way."""
+"""Fairness among greedy clients: round-robin scheduling, unread replies and pending subscription changes."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ HEARTBEAT_MS = Config().timing.client_heartbeat_ms
 
 
 def flood(edge: Edge, connection: int, *said: frames.Frame) -> list[Instruction]:
-    """A client's frames arrive in one piece; return what the machine wants done."""
+    """Deliver a client's frames in a single read; return the resulting instructions."""
     return edge.feed(ClientBytes(connection, b"".join(map(encode_frame, said)), NOW_US))
 
 
 def bad_requests(count: int) -> list[frames.Frame]:
-    """Return requests that are refused one by one."""
+    """Return requests that are each rejected individually."""
     return [frames.Subscribe(request, 0, "(", "block") for request in range(count)]
 
 
 def rounds(edge: Edge, most: int = 10_000) -> int:
-    """Drain for as long as the machine asks for another turn; return how many rounds that took."""
+    """Drain until the state machine stops requesting another turn; return the number of rounds."""
     for number in range(1, most):
         if Again() not in edge.feed(Drained()):
             return number
@@ -92,7 +92,7 @@ def test_a_client_is_read_again_when_it_has_caught_up() -> None:
 
 
 def test_the_order_of_a_client_s_frames_holds_through_turns() -> None:
-    """Publications between requests stay between them."""
+    """Publications keep their position between the client's requests."""
     edge = Edge(Config())
     loud = edge.login()
     said: list[frames.Frame] = []

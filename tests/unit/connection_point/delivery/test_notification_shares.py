@@ -1,4 +1,4 @@
-"""However a Deliver is split, each session gets its own notifications and the names of its own runs."""
+"""However a Deliver is split, each session gets only its own notifications and their publishers' names."""
 
 import random
 
@@ -11,7 +11,7 @@ from cluster.wire.columns import UINT32, UINT64, pack
 
 
 def random_case(rng):
-    """Return a message, the names of its runs, and the shares that it was made of."""
+    """Return a random Deliver, its runs' publisher names, and the per-session shares it was built from."""
     count, most_hits = rng.randint(1, 12), rng.choice([1, 3])
     drawn = sorted(rng.choices(range(rng.randint(1, 4)), k=count))
     run_of = [sorted(set(drawn)).index(run) for run in drawn]

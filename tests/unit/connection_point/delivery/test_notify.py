@@ -1,4 +1,4 @@
-"""Notifications at the connection point: credit, slow subscribers with each policy, who is held up and for how long."""
+"""Notification delivery at the connection point: credit, slow-consumer policies, and who is blocked how long."""
 
 from __future__ import annotations
 
@@ -245,7 +245,7 @@ def test_reporting_the_same_count_again_is_no_progress() -> None:
 
 
 def test_a_stall_that_ended_without_consuming_is_forgotten() -> None:
-    """What a client held up was for a subscription that it closed; much later it holds up others anew."""
+    """The first stall ends when the client closes the subscription; a much later stall is timed from zero."""
     edge = Edge(small_config(stall_ms=2_000))
     connection, session = listening(edge, receive_window=1)
     edge.subscribe(connection, 1)
@@ -318,7 +318,7 @@ def test_latest_per_key_tells_what_was_outdated_and_what_the_limit_took() -> Non
     for number, value in enumerate((1, 1.0, True, None, "1", 2, 1, 3), 2):
         edge.deliver(*rows(session, number), payload=msgpack.packb({"x": number, "no 2": value}))
     edge.drain()
-    # 2 is outdated by 3; then come more values than a queue of four holds.
+    # 3 supersedes 2; then more distinct keys arrive than the queue of four can hold.
     assert edge.heard(connection) == [
         frames.Dropped("latest_per_key", 1, [(0, 1)]),
         frames.Dropped("drop_oldest", 3, [(0, 3)]),
@@ -381,7 +381,7 @@ def test_drops_are_counted_at_once_and_told_when_the_client_reads() -> None:
 
 
 def overflowing(edge: Edge, policy: str = "drop_oldest") -> tuple[int, int]:
-    """Return a client and its session whose queue is full, and which was just told that it has lost one."""
+    """Return the connection and session of a client whose queue is full and who was just notified of one drop."""
     connection, session = listening(edge, policy=policy, receive_window=1)
     edge.deliver(*rows(session, *range(1, 7)))
     edge.drain()
@@ -491,7 +491,7 @@ def test_a_subscriber_at_rest_keeps_no_strangers_bytes() -> None:
 
 
 def test_a_frame_names_only_the_runs_of_its_notifications() -> None:
-    """Of a large share a client with a small window gets a little at a time, and not every publisher's name with it."""
+    """A client with a small window gets a large batch in small frames, each naming only its own publishers."""
     edge = Edge()
     connection, session = listening(edge, receive_window=1)
     edge.deliver(*rows(session, 1, 2, 3, 4))

@@ -1,4 +1,4 @@
-"""What policies are called on the wire, and how a value becomes the key of latest_per_key."""
+"""Wire names of the slow-consumer policies, and how `latest_per_key` derives a key from a value."""
 
 from __future__ import annotations
 

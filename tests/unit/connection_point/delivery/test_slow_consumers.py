@@ -1,4 +1,4 @@
-"""Each policy with a client that does not read, through the SDK and the real machines; the manual's table, executed."""
+"""The manual's table of slow-consumer policies, tested with a non-reading SDK client on a local cluster."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_the_manual_s_table(row: list[str]) -> None:
                 assert counters(local, "slow_disconnected") == [1]
                 return
             assert counters(local, "queued") == [0]
-            # What is told of drops comes before what is published afterwards.
+            # The drop notice arrives before any later publication.
             await publisher.publish(reading("Z9"))
             assert await read(stream, 1) == ["Z9"]
             assert dict(stream.dropped) == dict(client.dropped) == dropped
@@ -99,7 +99,7 @@ def test_the_manual_s_table(row: list[str]) -> None:
 
 
 async def flood(publisher: Client, count: int) -> None:
-    """Publish as fast as it goes: ten stations in turn."""
+    """Publish at full speed, cycling through ten stations."""
     await publisher.publish_many({"station": "ABCDEFGHIJ"[n % 10], "n": n} for n in range(count))
 
 
@@ -122,7 +122,7 @@ async def test_latest_per_key_conflates_a_flood_and_ends_with_the_newest_of_each
 
 @conversation
 async def test_the_slow_one_costs_nobody_anything_but_with_block() -> None:
-    """Every policy without block, each with a client that never reads: publisher and reader go on."""
+    """Under every policy except `block`, a client that never reads delays neither the publisher nor other readers."""
     flow = Flow(publish_window=64, queue_messages=50)
     async with (
         LocalCluster(config=Config(flow=flow)) as local,
@@ -140,7 +140,7 @@ async def test_the_slow_one_costs_nobody_anything_but_with_block() -> None:
         assert [int(name[1:]) for name in await receiving] == list(range(total))
         assert counters(local, "held_runs") == [0]
         lost = total - 20 - 50
-        # Each value comes once: nothing is outdated, and the limit does it all.
+        # Every key is unique, so nothing is superseded and all drops come from the queue limit.
         assert counters(local, "dropped_oldest", "dropped_newest", "dropped_latest_per_key") == [2 * lost, lost, 0]
         assert counters(local, "dropped", "slow_disconnected", "sessions") == [3 * lost, 1, 5]
         assert clients["disconnect"].closed
@@ -159,7 +159,7 @@ async def test_a_client_that_was_disconnected_comes_back() -> None:
         while client.reconnections < 1 or not client.connected:
             await asyncio.sleep(0)
         assert client.disconnections == {"slow": 1}
-        probe = await client.subscribe("probe == true")  # its answer comes after what was restored
+        probe = await client.subscribe("probe == true")  # this reply arrives after the subscriptions are restored
         await probe.close()
         assert await read(stream, 1) == ["A1"]
         await publisher.publish(reading("C6"))

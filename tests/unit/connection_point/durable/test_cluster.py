@@ -1,4 +1,4 @@
-"""Durable sessions on the real machines: over connections, programs, crashes of the home, at other places."""
+"""Durable sessions survive reconnects, client restarts, home crashes and logins at other connection points."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def durable(local: LocalCluster, client_id: str = "lab", **options: Any) -> Clie
 
 
 def cut(local: LocalCluster, client: Client) -> None:
-    """Lose the client's connection, as a network does."""
+    """Drop the client's connection, as a network failure would."""
     assert client._channel.link is not None
     assert client._channel.link._transport is not None
     client._channel.link._transport.abort()
 
 
 def crash(local: LocalCluster, peer: Peer) -> None:
-    """A connection point's process dies, and its sockets with it."""
+    """Kill a connection point and close its sockets."""
     for key in [key for key in local._sockets if key[0] == peer]:
         local._sockets[key].cut()
     local._assembly.crash(peer)
@@ -40,7 +40,7 @@ def crash(local: LocalCluster, peer: Peer) -> None:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for it; the test's own timeout is the limit."""
+    """Wait until the condition holds, bounded only by the test's timeout."""
     while not condition():
         await asyncio.sleep(0.001)
 
@@ -51,7 +51,7 @@ async def publish(client: Client, *values: int) -> None:
 
 
 async def take(subscription: Subscription, count: int) -> list[tuple[int, bool]]:
-    """Return (n, redelivered) of so many."""
+    """Read `count` notifications and return (n, redelivered) for each."""
     return [
         (int(one.attributes["n"] or 0), one.redelivered) for one in [await anext(subscription) for _ in range(count)]
     ]
@@ -322,14 +322,14 @@ async def test_what_cannot_be_asked_for() -> None:
 
 @conversation
 async def test_everything_stops_and_comes_back() -> None:
-    """As `kittiwake up` on the same data directory: only what is on disk is left."""
+    """Like rerunning `kittiwake up` on the same data directory: only persisted state remains."""
     async with LocalCluster() as local, local.connect("p") as publisher:
         async with durable(local) as client:
             await client.subscribe("n > 0")
         await publish(publisher, 1, 2)
         disks = local._assembly.session_disks
     async with LocalCluster() as local:
-        crash(local, HOME)  # comes again with the former disk
+        crash(local, HOME)  # restarts with the same disk
         await until(lambda: HOME in local._assembly.serving)
         local._assembly.session_disks.update(disks)
         crash(local, HOME)
@@ -342,7 +342,7 @@ async def test_everything_stops_and_comes_back() -> None:
 
 
 async def slow(policy: Policy) -> tuple[list[int], int]:
-    """Publish 101 to a client with little room while it is connected; return what came and how many were dropped."""
+    """Publish 101 messages to a connected client with a small queue; return those received and the drop count."""
     config = Config(durable=Durable(queue_messages=20))
     async with (
         LocalCluster(config=config) as local,

@@ -1,5 +1,4 @@
-"""A durable session over its connections: its client publishes too, logs in while the coordinator is away, and comes to
-a connection point that is itself to leave."""
+"""Durable sessions: publishing, logins while the coordinator is down, and moves to a departing connection point."""
 
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ from tests.unit.edge import publish
 
 
 def connect(bench: Bench, *, known: bool = True, client_id: str = "lab") -> int:
-    """Connect a client whose durable session lives here, or is to begin here; return its connection."""
+    """Connect a client whose durable session is hosted here, or is created here; return the connection."""
     connection = greet(bench, client_id)
     if not known:
         live_here(bench, connection, client_id)
@@ -48,7 +47,7 @@ def publishing_key(bench: Bench) -> int:
 @pytest.mark.parametrize("acknowledged", [0, 2, 3])
 @pytest.mark.parametrize("crash", [False, True])
 def test_each_connection_publishes_from_a_number_of_its_own(acknowledged: int, crash: bool) -> None:
-    """A program that ends and starts again counts from 1; one that reconnects sends again what it has no word of."""
+    """A restarted program numbers from 1; a reconnecting one retransmits its unacknowledged publications."""
     bench = Bench()
     client = connect(bench, known=False)
     bench.say(client, publish(1, 3))
@@ -99,7 +98,7 @@ def test_a_new_coordinator_is_asked_again_where_the_sessions_live_of_those_who_w
 
 @pytest.mark.parametrize("late", [False, True])
 def test_a_question_that_a_coordinator_took_to_its_end_is_not_waited_for(late: bool) -> None:
-    """Else a session that is never begun would live here for ever, as far as the coordinator knows."""
+    """Otherwise the coordinator would keep a session that never started assigned here forever."""
     bench = Bench()
     bench.close(greet(bench))
     bench.feed(LaneUp(COORDINATOR_PEER))
@@ -127,7 +126,7 @@ def test_an_answer_of_each_coordinator_lets_a_client_in_once() -> None:
 
 
 def brought(bench: Bench, *, frozen: bool, handover: int = 1) -> list[str]:
-    """Return the answers as the other connection point brings a session, until nothing more comes."""
+    """Simulate the other connection point transferring a session here; return all the replies."""
     words = []
     content = BringSession(handover, "lab", frozen, 100, [(0, "a > 1", "block", b"")])
     bench.feed(from_peer(bench.machine, OTHER, content))
@@ -146,7 +145,7 @@ def brought(bench: Bench, *, frozen: bool, handover: int = 1) -> list[str]:
     (False, False, "held"),
     (False, True, "refused"),
     (True, False, "held"),
-    (True, True, "held"),  # who brings it takes nothing for it any more: there is no way back
+    (True, True, "held"),  # the source has frozen the session, so the migration cannot be undone
 ])  # fmt: skip
 def test_a_session_is_refused_where_it_would_have_to_leave_unless_there_is_no_way_back(
     frozen: bool, leaves: bool, word: str, leaves_first: bool

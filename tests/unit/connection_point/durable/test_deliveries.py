@@ -1,4 +1,4 @@
-"""What counts as a delivery in a durable session: only what the program has seen, however early it stops."""
+"""A durable session counts a notification as delivered only once the application has seen it."""
 
 import asyncio
 import json
@@ -43,7 +43,7 @@ async def run_blocking(local, job, **options):
 
 
 class Relay(_MqttSocket):
-    """Joins a socket to a connection point, for the SDK's protocol."""
+    """Bridges a socket to a connection point, using the SDK's protocol."""
 
     def connection_made(self, transport):
         self._inner = self._cluster._open(HOME, _ToSocket(transport))

@@ -1,4 +1,4 @@
-"""What a connection point refuses to the client of a durable session: the reason; the session stays as it was."""
+"""Requests rejected in a durable session: the client gets the reason, and the session is unchanged."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from tests.unit.edge import START_MS, Edge
 
 
 def greet(edge: Edge, client_id: str = "lab", *, max_deliver: int = 0) -> int:
-    """Connect and say Hello for a durable session; return the connection."""
+    """Connect and send Hello for a durable session; return the connection."""
     connection = edge.connect()
     edge.say(connection, frames.Hello(frames.VERSION, client_id, 5, 10, durable=True, max_deliver=max_deliver))
     return connection
 
 
 def live_here(edge: Edge, connection: int, client_id: str = "lab") -> None:
-    """The coordinator says that the session is to live here."""
+    """Simulate the coordinator assigning the session to this connection point."""
     edge.feed(Received(COORDINATOR_PEER, HomeFound(client_id, connection, edge.slot, "")))
     edge.drain()
 
@@ -146,7 +146,7 @@ def test_who_leaves_before_the_first_tick_is_expected_back_for_the_whole_time() 
     bench, connection = served(Unticked())
     bench.close(connection)
     expires_ms = 1000 * Config().durable.expires_s
-    up_ms = 5 * expires_ms  # what the machine's clock shows says nothing of the session
+    up_ms = 5 * expires_ms  # the state machine's uptime must not affect session expiry
     for now_ms in (up_ms, up_ms + expires_ms):
         bench.feed(Tick(now_ms))
         assert bench.machine.gauges()["durable_sessions"] == 1

@@ -1,4 +1,4 @@
-"""What a durable session that has moved remembers of publishers, and when it forgets it."""
+"""The per-publisher watermarks that a migrated durable session keeps, and when they are dropped."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DURABLE = Durable(publisher_away_s=AWAY_S)
 
 
 class Moved:
-    """A session that has come from another home, where it got the publications 1 to 5 of a publisher, and its disk."""
+    """A migrated session and its disk. At its old home it received one publisher's publications 1 to 5."""
 
     def __init__(self) -> None:
         former = Home()
@@ -60,7 +60,7 @@ class Moved:
 
     @property
     def remembers(self) -> bool:
-        """Whether it does; memory and disk agree."""
+        """Return whether the publisher's watermark is still kept; assert that memory and disk agree."""
         assert (self.session.marks is not None) == bool(self.saved.marks)
         return self.session.marks is not None
 

@@ -1,4 +1,4 @@
-"""Durable sessions on their way to another connection point, on the real machines, where it is cut short."""
+"""Interrupted migrations of durable sessions between connection points, on the real state machines."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ LEAVER, OTHER = Peer(CONNECTION_POINT, 1), Peer(CONNECTION_POINT, 0)
 
 
 class Tap:
-    """What connection points tell each other about sessions; `at` has what is done at the first of a kind, and tells
-    whether that goes on. held: what exit points send to the leaver, if that is to wait. lost: the connection point that
-    hears nothing of it."""
+    """Intercepts migration messages. `at`: hooks by type, which decide whether to deliver its first message. `held`:
+    delayed messages from exit points to the source. `lost`: the connection point whose messages are dropped.
+    """
 
     def __init__(self, local: LocalCluster) -> None:
         self.seen: list[Any] = []
@@ -72,7 +72,7 @@ class Tap:
 
 @asynccontextmanager
 async def leaving(local: LocalCluster, **options: Any) -> AsyncIterator[tuple[Client, Client]]:
-    """Yield a publisher, and a client whose session lives at the one that is to leave; three notifications wait."""
+    """Yield a publisher, and a client with three queued notifications on the connection point to be removed."""
     async with local.connect("p") as publisher:
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
@@ -82,7 +82,7 @@ async def leaving(local: LocalCluster, **options: Any) -> AsyncIterator[tuple[Cl
 
 
 async def finished(local: LocalCluster, publisher: Client, client: Client, first: int = 1) -> None:
-    """Check that everything comes, once, and that the session lives at one place."""
+    """Assert that every notification arrives exactly once and that the session has exactly one home."""
     await publish(publisher, 4)
     subscription = await client.take_up(0)
     assert await take(subscription, 5 - first) == [(n, False) for n in range(first, 5)]
@@ -168,7 +168,7 @@ async def test_another_takes_the_session_when_the_one_that_was_asked_has_left_as
 
 @asynccontextmanager
 async def abandoned_copy(local):
-    """Yield when the other connection point has a copy of the session, the move is given up, and it was not told."""
+    """Yield once a migration has been aborted without the target, which holds a copy of the session, knowing it."""
     async with durable(local, connection_point=1) as client:
         await client.subscribe("n > 0")
     tap = Tap(local)
@@ -207,7 +207,7 @@ async def test_the_copy_of_an_abandoned_move_does_not_keep_its_holder_from_leavi
 
 
 async def crashed(peer: Peer, at: type) -> None:
-    """A process dies at a message of the former home's, which is lost."""
+    """Crash `peer` when the old home sends a message of type `at`, and drop that message."""
     async with LocalCluster(connection_points=2) as local, leaving(local) as (publisher, client):
         tap = Tap(local)
 

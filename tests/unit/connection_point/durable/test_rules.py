@@ -1,4 +1,4 @@
-"""Rules in durable sessions: their state outlives connections, programs, crashes and moves."""
+"""Rule state in durable sessions survives reconnects, client restarts, crashes and migrations."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TWO = Config(folding=FoldingSettings(grace_ms=50), layers=Layers(connection_poin
 
 
 async def totals(subscription, count):
-    """Return the next totals; for anything else that is told, what it is."""
+    """Return the next `count` totals, with the kind of notification in place of any that is not a total."""
     return [one.attributes.get("total", one.what) for one in await take(subscription, count)]
 
 
@@ -97,7 +97,7 @@ async def test_nothing_is_left_on_disk_of_a_closed_subscription() -> None:
 
 
 def newer_format(saved):
-    """Return the write by which a row has a format that this release does not know."""
+    """Return a write that gives a saved row a format unknown to this release."""
     key = next(key for key, _, _ in saved.folds[0] if key.startswith(b"r"))
     return SaveFold(saved.session, 0, [], [(key, 0, msgspec.msgpack.encode([99, 0, 0, 0]))])
 
@@ -174,7 +174,7 @@ async def test_a_program_that_starts_again_takes_up_its_rule_though_it_asks_for_
 
 @conversation
 async def test_reports_that_were_set_aside_come_once_after_a_crash() -> None:
-    """All of them have the same publisher and sequence, by which copies on disk are recognised otherwise."""
+    """The reports share a publisher and sequence, the pair that normally identifies duplicates on disk."""
     async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
         async with durable(local) as client:
             await client.subscribe("n > 0")

@@ -1,7 +1,7 @@
-"""A session with a rule moves while readings come, and one of its two homes dies at a chosen step of the move.
+"""Crash the source or target connection point while a session with a rule migrates under load.
 
-A step is a message that reaches a connection point, or a commit of its disk. Every eleventh one is tried here, and all
-with KITTIWAKE_EVERY_STEP=1.
+The crash comes at a chosen step: a message delivered to a connection point, or a disk commit. Every eleventh step is
+tested by default, and every step with KITTIWAKE_EVERY_STEP=1.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SHRINK = OperatorRequest("scale", b'{"connection_points": 1}')
 
 
 class Handover:
-    """A cluster that goes step by step, a publisher of ones, and a durable subscriber of their sum."""
+    """A single-stepped cluster, a publisher that sends the value 1, and a durable subscriber to the sum."""
 
     def __init__(self, victim):
         self.victim, self.steps_left = victim, -1
@@ -62,7 +62,7 @@ class Handover:
             self.assembly.crash(self.victim)
 
     def round(self, home):
-        """Let everything make one hop."""
+        """Advance every in-flight message by one hop."""
         assembly = self.assembly
         self.now_ms += 20
         for peer in (COORDINATOR_PEER, *assembly.roles):
@@ -83,7 +83,7 @@ class Handover:
             assembly.drain(peer)
 
     def play(self, step):
-        """Move the session with a crash at this step; return whether the move had so many."""
+        """Migrate the session with a crash at this step; return whether the migration reached the step."""
         while not self.subscriber.requests.filter_of(0):
             self.round(LEAVER)
         self.assembly.request(SHRINK)

@@ -1,4 +1,4 @@
-"""What is valid, to the subscriptions of a durable session: the queue alone, and the real machines."""
+"""Delivery of valid (retained) publications to durable sessions, in the queue alone and in a local cluster."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ P = ("p", 3)
 
 
 def valid(*sequences: int, settled: bool = True) -> list[ValidPublication]:
-    """Return publications of P."""
+    """Return valid publications from publisher P with these sequence numbers."""
     return [ValidPublication(*P, one, 7, None, None, settled, msgpack.packb({"n": one})) for one in sequences]
 
 
 def served(config: Durable = BIG, number: int = 0) -> tuple[Home, Initial]:
-    """Return a connected session, and what its subscription is given."""
+    """Return a connected session and the initial delivery state of its subscription."""
     home = Home(config)
     home.attach()
     initial = Initial(number, b"normal")
@@ -35,7 +35,7 @@ def served(config: Durable = BIG, number: int = 0) -> tuple[Home, Initial]:
 
 
 def sent(home: Home) -> list[tuple[int, int]]:
-    """Return (sequence, bits) of what is sent."""
+    """Return (sequence, bits) for each notification that the session sends."""
     return [
         (entry.sequence, REDELIVERED * again | GIVEN * entry.given)
         for portion in home.session.take()
@@ -100,7 +100,7 @@ def test_a_later_life_goes_on_where_this_one_was() -> None:
     home.session.served(0)
     home.attach()
     assert sent(home) == [(3, 3), (5, 3), (6, GIVEN), (8, 0), (9, 0)]
-    # What was given is not taken live, in a third life either.
+    # A publication delivered as valid is not delivered live again, even after a second restart.
     home.sync()
     home.crash()
     assert not home.session.serving
@@ -161,7 +161,7 @@ def test_ranges_that_are_put_in_at_once() -> None:
 
 
 async def taken(subscription: Any, count: int) -> list[tuple[int, bool, bool]]:
-    """Return (n, initial, redelivered) of so many."""
+    """Read `count` notifications and return (n, initial, redelivered) for each."""
     some = [await anext(subscription) for _ in range(count)]
     return [(int(one.attributes["n"] or 0), one.initial, one.redelivered) for one in some]
 

@@ -1,4 +1,4 @@
-"""The operators' request `clients`: who waits, drops and sends most, over all connection points."""
+"""The `clients` admin request ranks clients by waiting, drops and traffic across all connection points."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Why something was delivered: what a connection point remembers, what the coordinator passes on, the verdict."""
+"""Explaining a delivery: the connection point's records, the coordinator's forwarding, and the verdict."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ from tests.unit.edge import NOW_US, Edge, publish, small_config
 
 
 def chunk(*notifications: tuple[str, int, list[int]], payload: bytes = b"x") -> Chunk:
-    """Return a chunk of (publisher, sequence, numbers); the run of each was taken in at 1000 + its sequence."""
+    """Return a chunk of (publisher, sequence, subscription numbers), each received at time 1000 + sequence."""
     count = len(notifications)
     return Chunk(
         [(publisher, 5, 1000 + sequence) for publisher, sequence, _ in notifications],
@@ -147,7 +147,7 @@ def test_a_queue_tells_what_waits_and_whether_more_may_go() -> None:
 
 
 def ask(edge: Edge, client: int, number: int, publisher: str = "", sequence: int = 0) -> dict[str, Any]:
-    """Return what the connection point answers to the coordinator."""
+    """Query the connection point as the coordinator would, and return its reply."""
     out = edge.feed(Received(COORDINATOR_PEER, Explain(9, client, number, publisher, sequence)))
     (sent,) = out
     assert isinstance(sent, Send)
@@ -159,7 +159,7 @@ def ask(edge: Edge, client: int, number: int, publisher: str = "", sequence: int
 
 
 def delivery(facts: dict[str, Any], sequence: int, **attributes: Any) -> str:
-    """Return the code of what the facts come to."""
+    """Return the verdict code for a publication, given these facts."""
     code = judged(facts, attributes, sequence)["delivery"]["code"]
     assert isinstance(code, str)
     return code
@@ -300,7 +300,7 @@ def operator(number: int = 0) -> Peer:
 
 
 def request(control: Control, asker: int = 0, **arguments: Any) -> list[Send]:
-    """Ask as an operator; return what is sent because of it."""
+    """Send an admin request and return the messages that the coordinator sends as a result."""
     out = control.feed(Received(operator(asker), OperatorRequest("why", msgspec.json.encode(arguments))))
     assert all(isinstance(one, Send) for one in out)
     return [one for one in out if isinstance(one, Send)]
@@ -392,7 +392,7 @@ def test_questions_are_bounded() -> None:
 
 
 async def code_of(cluster: LocalCluster, publisher: Client, sequence: int, attributes: dict[str, Any]) -> str:
-    """Return what became of a publication on its way to the first subscription of lab."""
+    """Return the verdict code for a publication and the first subscription of client `lab`."""
     found = await cluster.admin.why(
         attributes, client_id="lab", number=0, publisher=publisher.client_id, sequence=sequence
     )

@@ -1,4 +1,4 @@
-"""The state of rules follows a client that is not durable when its connection point leaves."""
+"""Rule state migrates with a non-durable client when its connection point is removed."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from tests.unit.conversation import conversation
 
 @asynccontextmanager
 async def summing(config=TWO, initial="valid"):
-    """Yield a cluster, a publisher, and a sum at the connection point that will leave: of a valid 1 and a live 2.
+    """Yield a cluster, a publisher and a sum subscription on the connection point to be removed.
 
-    initial: "none" leaves the valid publication out of the sum.
+    The sum covers a retained 1 and a live 2; `initial="none"` excludes the retained value.
     """
     async with (
         LocalCluster(config=config) as local,

@@ -1,4 +1,4 @@
-"""What a connection point waits for before it lets go, and what it keeps of those who are gone."""
+"""What a departing connection point waits for before it stops, and the state it keeps for departed clients."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ends(edge: Edge, exit_point: int, epoch: int) -> None:
 
 
 def moved(exit_points: tuple[int, ...]) -> tuple[Edge, int]:
-    """Return a connection point that is to leave, and a client that holds everything elsewhere as well."""
+    """Return a departing connection point, and a client that has already resubscribed elsewhere."""
     edge = Edge(small_config())
     edge.feed(Received(COORDINATOR, view(1, exit_points=exit_points).install()))
     client = edge.login()
@@ -62,7 +62,7 @@ def test_a_client_that_has_moved_stays_until_the_last_exit_point_has_sent_everyt
         assert isinstance(notify, frames.Notify), "it is still there for what is underway"
         ends(edge, slot, 2)
         if place < len(order):
-            ends(edge, slot, 2)  # said twice, it is one
+            ends(edge, slot, 2)  # a duplicate counts once
             assert edge.heard(client) == []
     assert edge.bye(client).code == "moved"
 
@@ -130,7 +130,7 @@ def test_exit_points_know_a_client_by_name_as_long_as_it_is_there() -> None:
 
 
 def durable_client(bench: Bench, *, known: bool = False) -> int:
-    """Connect a client with a durable session, which lives here; known: from before."""
+    """Connect a client whose durable session is hosted here. `known` means that the session already exists."""
     client = greet(bench)
     if not known:
         live_here(bench, client)
@@ -141,7 +141,7 @@ def durable_client(bench: Bench, *, known: bool = False) -> int:
 
 
 def subscribe_to_valid(bench: Bench, client: int) -> None:
-    """Open a subscription that is given what is valid, and is."""
+    """Subscribe with initial delivery of valid publications, and complete that delivery."""
     bench.say(client, frames.Subscribe(0, 0, "a > 0", "block", INITIAL_VALID))
     bench.confirm_changes()
     for _ in range(4):
@@ -152,7 +152,7 @@ def subscribe_to_valid(bench: Bench, client: int) -> None:
 
 
 def given_valid(*, durable: bool) -> tuple[Bench, int]:
-    """Return a connection point, and a subscriber that was given what `publisher` has published and is valid."""
+    """Return a connection point, and a subscriber that has received the valid publications of `publisher`."""
     bench = Bench()
     publisher = bench.login("publisher")
     bench.publish(publisher, 1, 2)
@@ -167,7 +167,7 @@ def given_valid(*, durable: bool) -> tuple[Bench, int]:
 
 @pytest.mark.parametrize("durable", [False, True])
 def test_what_was_given_as_valid_is_not_delivered_when_its_publisher_sends_it_again(durable: bool) -> None:
-    """It was never told of the acknowledgement, say; exit points have forgotten it after a recovery."""
+    """For example, the publisher missed the acknowledgement, and the exit points lost their state in a recovery."""
     bench, client = given_valid(durable=durable)
     number = bench.session_number(client)
     bench.deliver(*[(sequence, sequence, [(number, [0])]) for sequence in (1, 2, 3)])
@@ -193,7 +193,7 @@ def test_what_was_given_as_valid_is_not_taken_anew_by_the_next_incarnation() -> 
 def test_what_was_given_is_remembered_until_it_cannot_come_live_any_more(durable: bool) -> None:
     bench = Bench()
     publisher = bench.login("publisher")
-    bench.publish(publisher, 1, 2)  # underway as the subscription is opened
+    bench.publish(publisher, 1, 2)  # in flight while the subscription is opened
     client = durable_client(bench) if durable else bench.login()
     subscribe_to_valid(bench, client)
     number = bench.session_number(client)

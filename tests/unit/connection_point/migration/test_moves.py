@@ -1,4 +1,4 @@
-"""The connection point in a view change: clients get other access points in order, or another connection point."""
+"""View changes at a connection point: clients switch access points without reordering, or migrate elsewhere."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def next_view(*access_points: int, connection_points: tuple[int, ...] = (0,)) ->
 
 
 def tell(edge: Edge, message: Message, peer: Peer = COORDINATOR_PEER) -> list[tuple[Peer, str]]:
-    """Hand a message over; return whom something was sent to, and what."""
+    """Deliver a message from `peer`; return the (recipient, message) pairs sent in response."""
     edge.sent.clear()
     edge.feed(Received(peer, message))
     return kinds(edge)
@@ -163,7 +163,7 @@ def test_clients_are_asked_to_move_and_go_on_meanwhile() -> None:
     edge, (publisher, subscriber) = logged_in(2)
     edge.subscribe(subscriber, 1)
     assert tell(edge, MoveClients(["host:1", "host:2"], 1)) == []
-    # Not all of them to the first: clients try addresses in order.
+    # The order of addresses varies to spread the load, because clients try them in order.
     assert edge.heard(publisher) == [frames.Move(["host:1", "host:2"])]
     assert edge.heard(subscriber) == [frames.Move(["host:2", "host:1"])]
     assert tell(edge, MoveClients(["host:1", "host:2"], 1)) == []
@@ -288,7 +288,7 @@ def test_a_leaver_goes_when_all_it_sent_is_taken() -> None:
 
 
 def test_a_leaver_owes_no_answer_when_it_goes() -> None:
-    """A publisher's acknowledgement waits for it, be the subscriber long gone."""
+    """A publisher's acknowledgement depends on this answer, even if the subscriber has long disconnected."""
     edge, _ = logged_in(0, slot=1)
     tell(edge, MoveClients(["host:1"], 1))
     tell(edge, prepare(next_view(0)))

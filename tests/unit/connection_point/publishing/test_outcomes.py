@@ -1,4 +1,4 @@
-"""The books of publications: at each moment every accepted one is in exactly one place."""
+"""Publication accounting: every accepted publication is counted in exactly one state at all times."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome
 
 
 def books(gauges: dict[str, int]) -> tuple[int, ...]:
-    """Return what was accepted, which is the sum of the rest, and OUTCOMES."""
+    """Return the accepted count, followed by the counts of OUTCOMES that add up to it."""
     found = tuple(gauges[name] for name in OUTCOMES)
     assert gauges["accepted"] == sum(found)
     assert min(found) >= 0
@@ -41,7 +41,7 @@ def books(gauges: dict[str, int]) -> tuple[int, ...]:
 
 
 def answer(edge: Edge, key: int, upto: int, outcome: tuple[int, int], rejected: int = 0) -> None:
-    """An exit point acknowledges. outcome: matched, repeated; rejected: so many of the last."""
+    """Acknowledge as an exit point. `outcome` is (matched, duplicates); the last `rejected` are rejected."""
     refused = [(upto - place, "bad") for place in range(rejected)]
     outcomes = [(outcome[0], rejected, outcome[1])]
     edge.feed(Received(Peer(EXIT_POINT, 0), Acknowledge([(key, upto, refused)], outcomes, edge.since)))
@@ -111,7 +111,7 @@ def test_more_than_was_asked_about_is_never_entered() -> None:
 
 @conversation
 async def test_the_connection_points_and_the_exit_points_come_to_the_same() -> None:
-    """While publications flow, views change and a publisher leaves, no scrape finds the books open."""
+    """The counters balance at every scrape while publications flow, views change and a publisher leaves."""
     rng = random.Random(11)
     layers = Layers(connection_points=2, access_points=2, matchers=2, exit_points=2)
     async with LocalCluster(config=Config(layers=layers)) as local:
@@ -155,7 +155,7 @@ async def test_the_connection_points_and_the_exit_points_come_to_the_same() -> N
 
 
 def test_a_scrape_is_as_much_work_for_many_subscriptions_as_for_few() -> None:
-    """Nothing in it may go through subscriptions: they are counted as they come and go."""
+    """A scrape must not iterate over subscriptions; they are counted as they are added and removed."""
 
     def calls(subscriptions: int) -> int:
         matcher = Matcher(0, 1, Config())
@@ -168,7 +168,7 @@ def test_a_scrape_is_as_much_work_for_many_subscriptions_as_for_few() -> None:
         for number in range(min(subscriptions // 1000, 3)):
             edge.subscribe(connection, number)
         for machine in (matcher, edge.machine):
-            machine.gauges()  # what is computed once
+            machine.gauges()  # warm up values that are computed once
         count = 0
 
         def watch(frame: object, event: str, argument: object) -> None:

@@ -38,7 +38,7 @@ def test_frames_of_one_round_go_out_as_runs_of_one_message() -> None:
 
 
 def test_attributes_are_not_looked_at() -> None:
-    """Whatever the bytes are, they go on to the matchers, who judge them."""
+    """The payload is forwarded unparsed; the matchers validate it."""
     edge = Edge()
     connection = edge.login()
     edge.say(connection, frames.Publish(1, 1, struct.pack("<3I", 1, 0, 2), b"\xc1zz"))
@@ -203,7 +203,7 @@ def test_windows_shrink_as_publishers_share_the_pool() -> None:
 
 
 def ample() -> Edge:
-    """A window of 1,000 publications and 20,000 bytes, frames of at most 4,096."""
+    """Return a connection point with a window of 1,000 publications or 20,000 bytes, and 4,096-byte frames."""
     return Edge(
         small_config(
             publish_window=1000, publish_first_window=1000, publish_window_bytes=20_000, publish_pool_bytes=1 << 20
@@ -212,7 +212,7 @@ def ample() -> Edge:
 
 
 def told_once(edge: Edge, connection: int) -> None:
-    """Let the client publish 1 and hear of it, as the first acknowledgement tells the credit."""
+    """Publish and acknowledge sequence 1, because the first acknowledgement also announces the credit."""
     edge.say(connection, publish(1, acknowledge=0))
     edge.acknowledge(edge.key(connection), 1)
     assert edge.heard(connection) == [frames.Acknowledged(1, 1000, 20_000, [])]
@@ -264,7 +264,7 @@ def test_what_is_valid_is_told_at_once() -> None:
 
 
 def test_a_publisher_that_may_want_its_credit_is_told_at_once() -> None:
-    """It has half of its publications left, and a frame of 4,096 bytes fits: until then acknowledgements may wait."""
+    """Acknowledgements may be delayed only while half the publication credit and 4,096 bytes remain."""
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -331,7 +331,7 @@ def test_a_client_that_is_gone_is_told_nothing() -> None:
 
 
 def test_a_client_is_told_what_was_gathered_before_a_ping() -> None:
-    """So the Pong says that it knows, and the publication does not come again."""
+    """The Pong then implies that the client has the acknowledgement and will not retransmit."""
     edge = ample()
     connection = edge.login()
     told_once(edge, connection)
@@ -396,7 +396,7 @@ def test_a_publisher_that_is_taken_over_begins_anew() -> None:
 
 
 def settled(edge: Edge, connection: int, first: int) -> int:
-    """Publish one; return what its run says of earlier ones."""
+    """Publish one message; return its run's `settled`, the highest sequence that will not be retransmitted."""
     edge.say(connection, publish(first))
     edge.drain()
     ((_, message),) = edge.to_peers()

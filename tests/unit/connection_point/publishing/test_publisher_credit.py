@@ -1,4 +1,4 @@
-"""The credit of publishers: rates of a role, what is refused, and who does not keep to it."""
+"""Publisher credit: per-role rate limits, rejected publications, and clients that exceed their credit."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def allow(edge: Edge, version: int, **limits: int) -> None:
 
 
 def say(edge: Edge, connection: int, *said: frames.Frame) -> None:
-    """Have the frames handled, and end the round."""
+    """Deliver a client's frames, then drain the connection point."""
     edge.say(connection, *said)
     edge.drain()
 
 
 class Publisher:
-    """A client that publishes whenever its credit allows it, as much as it does."""
+    """A client that always publishes as much as its credit allows."""
 
     def __init__(self, edge: Edge, name: str = "pza/1") -> None:
         self.edge = edge
@@ -53,7 +53,7 @@ class Publisher:
                 self.acknowledged, self.window, self.window_bytes = frame.upto, frame.window, frame.window_bytes
 
     def publish(self, size: int = 1, most: int = 1000) -> None:
-        """Publish what may be published now; the matchers answer at once."""
+        """Publish as much as the current credit allows, and acknowledge it immediately."""
         while count := min(self.acknowledged + self.window - self.sent, most):
             text = "x" * size
             each = len(msgspec.msgpack.encode({"a": text}))
@@ -66,7 +66,7 @@ class Publisher:
 
 
 def run(edge: Edge, publishers: list[Publisher], seconds: int, size: int = 1) -> int:
-    """Let time pass; return how many publications were taken."""
+    """Run the publishers for `seconds`; return the number of publications accepted."""
     before = sum(one.sent for one in publishers)
     for _ in range(20 * seconds):
         for one in publishers:
@@ -83,7 +83,7 @@ def run(edge: Edge, publishers: list[Publisher], seconds: int, size: int = 1) ->
 def test_a_user_that_publishes_all_the_time_is_held_to_its_rate_and_never_cut_off(rate: int, clients: int) -> None:
     edge = edge_for(publications_per_s=rate)
     publishers = [Publisher(edge, f"pza/{number}") for number in range(clients)]
-    run(edge, publishers, 5 + clients // rate)  # what it had in hand
+    run(edge, publishers, 5 + clients // rate)  # use up the initial credit
     seconds = 20
     assert run(edge, publishers, seconds) == pytest.approx(rate * seconds, rel=0.1, abs=clients)
     assert edge.machine.gauges()["throttled_publish_us"] > 1e6
@@ -210,7 +210,7 @@ def test_who_publishes_much_that_is_refused_has_to_wait_and_others_do_not() -> N
 
 @pytest.mark.parametrize("seed", range(5))
 def test_whoever_keeps_to_its_credit_is_never_cut_off(seed: int) -> None:
-    """Acknowledgements come late and in any portions, publications are refused at random, limits change."""
+    """Acknowledgements are late and randomly batched, publications are rejected at random, and limits change."""
     rng = random.Random(seed)
     edge = edge_for(publications_per_s=rng.choice((5, 50, 5000)))
     publisher = Publisher(edge)

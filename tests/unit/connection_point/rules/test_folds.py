@@ -1,4 +1,4 @@
-"""Subscriptions with a rule: what clients are told, when, and what is left when they go."""
+"""Subscriptions with a rule: the notifications clients get, their timing, and cleanup after a disconnect."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def take(subscription: Subscription, count: int) -> list[Notification]:
 
 
 def gauges(cluster: LocalCluster) -> dict[str, int]:
-    """Return what folds hold, over all connection points."""
+    """Return the fold gauges, summed over all connection points."""
     machines = [role.machine for peer, role in cluster._assembly.roles.items() if peer.layer == CONNECTION_POINT]
     names = ("folds", "fold_rows", "fold_bytes")
     return {name: sum(machine.gauges()[name] for machine in machines) for name in names}
@@ -69,7 +69,7 @@ async def test_an_alarm_that_lasts_beside_the_plain_subscription() -> None:
 
 @conversation
 async def test_a_promotion_is_older_than_what_came_before_it() -> None:
-    """The client does not take it for a double, though its publisher's sequence is lower."""
+    """The client does not treat the promotion as a duplicate, although its publisher sequence is lower."""
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab:
         best = await lab.subscribe("x is number", top=1, by="x desc", within=0.3)
         for x in (9, 5):
@@ -135,7 +135,7 @@ async def test_what_holds_now_is_told_when_it_is_asked_for() -> None:
 
 @conversation
 async def test_what_is_valid_is_taken_first() -> None:
-    """An alarm that began before the subscription is told at once; what came since is taken after it."""
+    """An alarm that began before the subscription is reported at once; later publications are processed after it."""
     async with LocalCluster(config=SOON) as cluster, cluster.connect("lab") as lab, cluster.connect("truck") as truck:
         for key, x in (("a", 9), ("b", 1), ("c", 8)):
             await truck.publish({"k": key, "x": x}, valid_for=60)
@@ -154,7 +154,7 @@ async def test_what_is_valid_is_taken_first() -> None:
 
 
 async def cut(cluster: LocalCluster, client: Client) -> None:
-    """Cut a client's connection, and wait until it is back."""
+    """Drop a client's connection and wait until it has reconnected."""
     before = client.reconnections
     for transport in list(cluster._sockets.values()):
         if transport._protocol is client._channel.link:
@@ -234,7 +234,7 @@ async def test_what_cannot_be_is_refused_with_its_place() -> None:
 
 
 def users(receive: str) -> dict[str, Any]:
-    """Return users of whom ann may receive what the filter says, and station may publish everything."""
+    """Return two users: `ann` may receive what the filter matches, and `station` may publish anything."""
     return {
         "roles": {
             "reader": {"receive": receive, "publish": "none"},
@@ -297,7 +297,7 @@ async def test_why_nothing_was_told() -> None:
 
 
 def edge_with(client: frames.Hello, folding: FoldingSettings = DEFAULT, **flow: int) -> tuple[Edge, int]:
-    """Return a connection point that knows the time, and a client's connection."""
+    """Return a connection point whose clock is set, and a client's connection to it."""
     edge = Edge(msgspec.structs.replace(small_config(**flow), folding=folding))
     edge.feed(JournalRestored(Recovered([], [], [], []), NOW_US))
     connection = edge.connect()
@@ -308,7 +308,7 @@ def edge_with(client: frames.Hello, folding: FoldingSettings = DEFAULT, **flow: 
 
 
 def told(edge: Edge, connection: int) -> list[tuple[str, int]]:
-    """Return (what, number) of everything that the client was told since the last call."""
+    """Return (kind, subscription number) for everything sent to the client since the last call."""
     return [
         (facts.what, facts.number)
         for frame in edge.heard(connection)

@@ -1,4 +1,4 @@
-"""The changes of subscriptions that a recovery sends again, a little at a time."""
+"""Recovery resends subscription changes in small batches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Filters with `$names` and `set_context`, as a program sees them; `sim/walkers.py` has the races."""
+"""Filters with `$names` and `set_context`, tested through the SDK. `sim/walkers.py` covers the races."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def north(metres):
 
 
 async def publish(client, *values, **options):
-    """Publish each n at a place n metres to the north."""
+    """Publish each value n with a position n metres to the north."""
     for n in values:
         await client.publish({"n": n, **north(n)}, **options)
 
@@ -35,7 +35,7 @@ async def take(stream, count):
 
 
 def sent_changes(cluster):
-    """Return a list that gets every change that a connection point sends from here on."""
+    """Return a list that records every subscription change that connection points send from now on."""
     changes, put = [], cluster._assembly._put
 
     def noting(sender, receiver, message):

@@ -1,4 +1,4 @@
-"""Publications that meet a change of context halfway: the schedules that the simulator seldom draws."""
+"""Publications that race with a context change, in interleavings that the simulator rarely generates."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ assert context_mutants, "its mutants are entered on import"
 
 @contextlib.contextmanager
 def stopped(cluster, *lane):
-    """Keep back what is sent on one lane."""
+    """Hold back the messages on one lane."""
     held, put = [], cluster._assembly._put
     cluster._assembly._put = lambda *sent: held.append(sent) if sent[:2] == lane else put(*sent)
     yield
@@ -31,7 +31,7 @@ def stopped(cluster, *lane):
 
 
 async def started(work):
-    """Return the task of a request, when the cluster has got as far with it as it can."""
+    """Start a request, run the cluster until it is idle, and return the request's task."""
     task = asyncio.ensure_future(work)
     for _ in range(20):
         await asyncio.sleep(0)
@@ -42,7 +42,7 @@ async def started(work):
 @pytest.mark.parametrize("mutant", ["late-hits-trusted", "narrowed-without-barrier", "context-switched-unconfirmed"])
 @conversation
 async def test_a_publication_does_not_fall_between_two_subscriptions(mutant, is_broken):
-    """Each publication is for one of `n > $limit` and `n <= $limit`, which different matchers hold."""
+    """Every publication matches either `n > $limit` or `n <= $limit`, and different matchers hold the two."""
     async with LocalCluster(access_points=2, matchers=2) as cluster, contextlib.AsyncExitStack() as stack:
         stack.enter_context(applied(mutant) if is_broken else contextlib.nullcontext())
         parts = cluster._assembly.roles[HOME].machine.parts

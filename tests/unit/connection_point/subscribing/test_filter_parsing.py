@@ -1,4 +1,4 @@
-"""Costly filters wait for the worker while all else goes on; the worker gives what parsing in place gives."""
+"""Expensive filters are parsed by a worker without blocking other work, with the same result as inline parsing."""
 
 import contextlib
 import pickle
@@ -40,7 +40,7 @@ def edge():
 
 
 def with_worker(edge):
-    """Give a connection point a worker that does nothing by itself; `tasks` has what it was given."""
+    """Attach a manually driven parsing worker to a connection point. `tasks` records the submitted work."""
     edge.machine.parts.filter_parsing.has_worker = True
     edge.tasks = []
     feed = edge.feed
@@ -124,7 +124,7 @@ def test_a_client_that_leaves_does_not_keep_its_users_turn(edge):
 
 
 def outcome(requests, *, has_worker):
-    """Return a client's answers, what went to matchers and coordinator, the costs, and the number of tasks."""
+    """Return the client's replies, the messages to matchers and coordinator, the costs, and the task count."""
     edge = with_worker(Edge(Config()))
     edge.machine.parts.filter_parsing.has_worker = has_worker
     connection, sent, costs, tasks = edge.login(), [], [], 0

@@ -1,4 +1,4 @@
-"""The quota for the size of a user's filters."""
+"""The per-user quota on filter size."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.unit.conditions.helpers import rest
 from tests.unit.conversation import conversation
 
 LARGE = f"n > 0 or text == '{'x' * 400}'"
-"""Two fit into the quota."""
+"""A filter sized so that two fit in the quota."""
 
 
 def users(limit=1000):

@@ -13,7 +13,7 @@ from tests.unit.edge import Edge
 from tests.unit.views import view
 
 LARGE = encode_normal(parse(" and ".join(f"(a{n} > 1 or b{n} < 2)" for n in range(10))).normal_form)
-"""About 100 kB."""
+"""A filter of about 100 kB when encoded."""
 COUNT = 24
 
 
@@ -29,7 +29,7 @@ def holding_large_filters():
 
 
 def portions(edge):
-    """Answer until nothing more is sent; return how many changes were underway each time."""
+    """Confirm changes until no more are sent; return the number in flight in each round."""
     counts = []
     edge.drain()
     while changes := sent(edge):

@@ -1,4 +1,4 @@
-"""Permissions of subscribers: joined to what they ask for, and changed while notifications come."""
+"""Receive permissions are combined with a subscriber's filters, and can change during delivery."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ HERE, ELSEWHERE = {"district": 3, "public": True}, {"district": 4, "public": Tru
 
 
 def users(version: int = 1, *, without: tuple[str, ...] = (), disabled: bool = False, **receive: str) -> Received:
-    """Return the message that maria receives this, and the operator everything."""
+    """Return a users update that restricts what `maria` may receive and lets the operator receive everything."""
     district = Role(receive=receive.get("maria", DISTRICT), limits=Limits(filter_ms_per_s=None))
     roles = {"operator": Role(publish="all", receive="all"), "district": district}
     everybody = {
@@ -54,7 +54,7 @@ def users(version: int = 1, *, without: tuple[str, ...] = (), disabled: bool = F
 
 
 class Office(Edge):
-    """A connection point with users."""
+    """A connection point with authentication enabled."""
 
     def __init__(self, **receive: str) -> None:
         super().__init__(Config())
@@ -83,7 +83,7 @@ class Office(Edge):
         self.feed(Received(Peer("access_point", 0), Changed([change.change for change in changes], 99)))
 
     def ask(self, connection: int, spelling: str, number: int = 0, policy: str = "block") -> SubscriptionChange:
-        """Subscribe, and have it confirmed."""
+        """Create a subscription and confirm it."""
         self.say(connection, frames.Subscribe(number, number, spelling, policy))
         (change,) = self.changes()
         self.confirm([change])
@@ -91,13 +91,13 @@ class Office(Edge):
         return change
 
     def notify(self, connection: int, sequence: int, attributes: dict[str, Any], taken_us: int = NOW_US) -> None:
-        """Let a notification come for the first subscription."""
+        """Deliver a notification for the first subscription."""
         message = deliver((sequence, sequence, [(self.session_number(connection), [0])]), payload=pack(attributes))
         runs = [(publisher, instance, taken_us, token) for publisher, instance, _, token in message.runs]
         self.feed(Received(Peer(EXIT_POINT, 0), msgspec.structs.replace(message, runs=runs)))
 
     def seen(self, connection: int) -> list[int]:
-        """End the round; return the sequences of the notifications that were written."""
+        """Drain the connection point; return the sequences of the notifications written to the client."""
         self.drain()
         return [
             int.from_bytes(frame.sequence[at : at + 8], "little")
@@ -117,7 +117,7 @@ def form_of(change: SubscriptionChange) -> Any:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_a_client_asks_for_it_gets_what_its_permission_lets_through(seed: int) -> None:
-    """2,500 random filters each, as text or JSON, new or as an update; the evaluator is the judge."""
+    """Check 2,500 random filters per case (text or JSON, new or updated) against the reference evaluator."""
     rng = random.Random(seed)
     allowed = parse(("a != 1 or missing b", "a > 0 and b is not null", "not (a == 'a')", "c in (1, 'b', true)")[seed])
     office = Office(maria=allowed.text)
@@ -182,7 +182,7 @@ def test_what_is_too_large_only_with_the_permission_is_refused_by_its_name() -> 
 
 
 def test_from_the_moment_of_a_change_nothing_else_is_written() -> None:
-    """Neither what waits in the queue nor what the matchers still find by the former normal form."""
+    """This covers both queued notifications and matches still made with the old filter."""
     office = Office(maria="public == true")
     connection = office.enter(receive_window=1)
     former = office.ask(connection, "exists district")
@@ -199,7 +199,7 @@ def test_from_the_moment_of_a_change_nothing_else_is_written() -> None:
     for sequence in (6, 7):
         office.notify(connection, sequence, HERE if sequence % 2 else ELSEWHERE)
     office.confirm([change])
-    for sequence in (8, 9):  # these were underway when the matchers changed the subscription
+    for sequence in (8, 9):  # in flight when the matchers updated the subscription
         office.notify(connection, sequence, HERE if sequence % 2 else ELSEWHERE)
     written = []
     for consumed in (1, 2, 3, 4, 5):
@@ -289,7 +289,7 @@ def test_where_filter_and_new_permission_are_too_large_together_the_guard_stays(
 
 
 def test_a_filter_beyond_the_limits_of_its_role_goes_on() -> None:
-    """They count for new subscriptions."""
+    """A role's filter limits apply only to new subscriptions."""
     office = Office(maria="a == 1 or b == 1")
     connection = office.enter()
     many = " or ".join(f"x{number} == 1" for number in range(60))
@@ -303,7 +303,7 @@ def test_a_filter_beyond_the_limits_of_its_role_goes_on() -> None:
 
 
 def test_a_filter_that_is_refused_by_now_keeps_its_normal_form(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A durable session may come from a time with higher limits."""
+    """A durable session may have been created under higher limits."""
     office = Office(maria="public == true")
     connection = office.enter()
     office.ask(connection, "exists district")
@@ -363,7 +363,7 @@ def test_publishers_do_not_wait_for_what_is_withheld() -> None:
 
 @pytest.mark.parametrize("late", [False, True])
 def test_a_subscription_that_is_being_closed_is_guarded_until_it_is(late: bool) -> None:
-    """The matchers find it by its former normal form as long as they do not know."""
+    """The matchers keep matching the old filter until they learn of the removal."""
     office = Office(maria="public == true")
     connection = office.enter()
     office.ask(connection, "exists district")
@@ -385,7 +385,7 @@ def test_a_subscription_that_is_being_closed_is_guarded_until_it_is(late: bool) 
 
 
 def test_what_a_rule_has_told_is_withheld_but_for_its_end() -> None:
-    """What it has counted may be of publications that the client may not see any more."""
+    """The rule's state may include publications that the client is no longer allowed to see."""
     payloads = [pack({"count": 7}), pack({"code": "folding.parts"})]
     chunk = Chunk(
         [("", 0, NOW_US)],

@@ -1,4 +1,4 @@
-"""What clients that have gone had subscribed to is removed a little at a time, and all of it."""
+"""All subscriptions of disconnected clients are removed, in small batches."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from tests.unit.views import view
 
 ACCESS = Peer(ACCESS_POINT, 0)
 HELD = REMOVALS_IN_FLIGHT + 300
-"""Subscriptions of each client."""
+"""Number of subscriptions per client."""
 
 
 def crowd(*names: str, held: int = HELD) -> tuple[Edge, list[int], list[int]]:
-    """Return a connection point, its clients, each with so many subscriptions, and the ids of all of these."""
+    """Return a connection point, its clients with `held` subscriptions each, and all subscription ids."""
     edge = Edge(Config())
     clients = [edge.login(name) for name in names]
     ids = []
@@ -60,7 +60,7 @@ def answer(edge: Edge, changes: list[SubscriptionChange]) -> None:
 
 
 def remove_all(edge: Edge, first: list[SubscriptionChange]) -> list[int]:
-    """Answer until nothing more is sent; return what was removed, in that order."""
+    """Confirm changes until no more are sent; return the removed subscriptions in order."""
     removed: list[int] = []
     changes = first
     while changes:
@@ -126,7 +126,7 @@ def test_a_connection_point_is_empty_when_the_last_is_removed(held: int) -> None
 
 
 def test_a_recovery_in_between_loses_none() -> None:
-    """What was sent and not answered is sent again in it, under the same number; the rest comes after it."""
+    """Recovery resends unconfirmed removals under the same numbers; the remaining removals follow."""
     edge, clients, ids = crowd("a", "b")
     for client in clients:
         edge.close(client)

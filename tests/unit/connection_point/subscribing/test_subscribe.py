@@ -1,4 +1,4 @@
-"""Subscriptions at the connection point: confirmed when they hold, refused with position and limit, ended for good."""
+"""Subscriptions at the connection point: confirmation once active, errors with position and limit, and removal."""
 
 from __future__ import annotations
 
@@ -230,7 +230,7 @@ def test_after_done_nothing_of_it_is_delivered() -> None:
 
 
 def test_closing_what_others_wait_for_lets_them_go_on() -> None:
-    """A slow subscriber's queue is full of a subscription that it closes: its publishers are free at once."""
+    """Closing the subscription that fills a slow subscriber's queue unblocks the publishers immediately."""
     edge = Edge()
     connection = edge.login("slow", receive_window=1)
     edge.subscribe(connection, 0)

@@ -1,4 +1,4 @@
-"""Replacing keys: one valid publication a key, whoever publishes it, and wherever."""
+"""Each key has at most one valid (retained) publication, across all publishers and connection points."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ MANY = Config(layers=Layers(connection_points=3, access_points=2, matchers=2, ex
 
 
 async def valid(client: Client, text: str = "exists n") -> list[object]:
-    """Return n of everything that a new subscription is given, in its order."""
+    """Subscribe, and return the `n` attribute of each valid publication received, in order."""
     subscription = await client.subscribe(text, initial="valid")
     await client.publish({"n": -1})
     got: list[object] = []
@@ -181,7 +181,7 @@ def test_a_publisher_is_told_when_all_others_have_replaced_and_not_before() -> N
 
 
 def test_who_may_not_replace_everything_asks_again_if_something_is_replaced_meanwhile() -> None:
-    """The other one's publication is acknowledged before the answer comes, which does not have it."""
+    """The competing publication is acknowledged before the reply arrives, so the reply does not include it."""
     bench = Bench(others=True)
     refused = []
     replacing = bench.machine.parts.validity.replacing
@@ -236,7 +236,7 @@ def test_a_claim_that_a_crash_has_cut_off_is_completed_with_its_version() -> Non
 
 
 def test_an_older_one_is_not_given_after_a_newer_one() -> None:
-    """While one replaces the other both may be found, and the order of publishers would give the newer one first."""
+    """During a replacement a query can find both publications, and publisher order would put the newer one first."""
     initial = Initial(0, b"")
     initial.ask((0, 1), {0: 5 << 11, 1: 8 << 11})
     initial.found(0, [keyed(1, 9 << 11, publisher="a"), keyed(2, 3 << 11, publisher="a", key="l")], None, ended=True)

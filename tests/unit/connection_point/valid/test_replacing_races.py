@@ -1,4 +1,4 @@
-"""A publisher's earlier and later publication under one key, claimed at two connection points at the same time."""
+"""Two publications from one publisher claim the same key concurrently at two connection points."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.messages import ReplaceValid
 
 
 class Pair:
-    """Two connection points with disks that write at once; the test chooses which messages arrive."""
+    """Two connection points whose disk writes complete immediately; the test chooses which messages arrive."""
 
     def __init__(self):
         self.in_flight = []

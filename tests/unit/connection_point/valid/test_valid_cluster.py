@@ -1,4 +1,4 @@
-"""Publications with `valid_for`, as users see them: the SDK on the real machines, in `cluster.testing.LocalCluster`."""
+"""Publications with `valid_for`, tested through the SDK on `cluster.testing.LocalCluster`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MANY = Layers(connection_points=3, access_points=2, matchers=2, exit_points=2)
 
 
 async def take(subscription: Subscription, count: int) -> list[tuple[int, bool]]:
-    """Take so many notifications; return attribute n and whether it was an initial one."""
+    """Read `count` notifications and return (n, initial) for each."""
     got: list[tuple[int, bool]] = []
     while len(got) < count:
         got += [(int(one.attributes["n"] or 0), one.initial) for one in await subscription.take(count - len(got))]
@@ -29,7 +29,7 @@ async def take(subscription: Subscription, count: int) -> list[tuple[int, bool]]
 
 
 async def rest(client: Client, subscription: Subscription) -> list[tuple[int, bool]]:
-    """Publish one more that matches; return what came before it."""
+    """Publish a matching sentinel, and return the notifications that arrive before it."""
     await client.publish({"n": -1})
     got: list[tuple[int, bool]] = []
     while (-1, False) not in got:
@@ -66,13 +66,13 @@ async def test_the_example_of_the_manual_prints_what_it_says() -> None:
 
 @contextlib.asynccontextmanager
 async def monkeypatched() -> AsyncIterator[pytest.MonkeyPatch]:
-    """Give a patch that is taken back."""
+    """Yield a MonkeyPatch that is undone on exit."""
     with pytest.MonkeyPatch.context() as patch:
         yield patch
 
 
 def closed_door(*_: object) -> None:
-    """Let nobody in."""
+    """Refuse every connection."""
     raise ConnectionRefusedError("the door is closed")
 
 
@@ -112,7 +112,7 @@ async def test_what_is_unpublished_is_given_to_nobody_from_any_connection_point(
             cluster.connect("thief", connection_point=1) as thief,
             cluster.connect("lab", connection_point=2) as lab,
         ):
-            await again.unpublish(second)  # of another life
+            await again.unpublish(second)  # published by an earlier client instance
             await thief.unpublish(3, instance="any")  # of another publisher
             assert await take(await lab.subscribe("n < 100", initial="valid"), 2) == [(2, True), (3, True)]
             await again.unpublish(second, instance="any")
@@ -185,7 +185,7 @@ async def test_a_connection_point_that_leaves_hands_over_what_is_valid() -> None
         late = await lab.subscribe("n < 2000", initial="valid")
         assert await take(late, 1000) == [(n, True) for n in range(1000)]
         assert await rest(sensor, late) == []
-        assert await take(subscription, 1) == [(-1, False)]  # nothing twice by the move
+        assert await take(subscription, 1) == [(-1, False)]  # the migration causes no duplicates
 
 
 @conversation

@@ -1,4 +1,4 @@
-"""Valid publications on disk: what waits for it, and what the next incarnation of the connection point makes of it."""
+"""Persistence of valid publications: what waits for the disk write, and what a restart restores."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ EVERYTHING = encode_normal(parse("exists a").normal_form)
 
 @dataclass
 class Bench(Edge):
-    """A connection point with a disk. others: whether there is another connection point."""
+    """A connection point with a disk. `others` sets whether the cluster has a second connection point."""
 
     others: bool = False
     disk: SessionDisk = field(default_factory=SessionDisk)
@@ -85,7 +85,7 @@ class Bench(Edge):
             self.drain()
 
     def again(self, now_us: int = NOW_US) -> Bench:
-        """The process dies; return the next incarnation, with what is on disk."""
+        """Simulate a crash; return the next incarnation, restored from disk."""
         self.disk.crash()
         after = Bench.__new__(Bench)
         after.others, after.disk, after.incarnation = self.others, self.disk, self.incarnation + 1
@@ -109,16 +109,16 @@ class Bench(Edge):
         self.say(client, frames.Publish(first, 1, *packed(*[{"a": 1}] * count), for_ms))
 
     def ask(self, content: AboutValid) -> None:
-        """The other connection point asks."""
+        """Deliver a request from the other connection point."""
         self.feed(from_peer(self.machine, OTHER, content))
         self.drain()
 
     def told(self) -> list[AboutValid]:
-        """Return what the other connection point was told since the last call."""
+        """Return the messages sent to the other connection point since the last call."""
         return relayed(self.to_peers())
 
     def valid(self) -> list[ValidPublication]:
-        """Return what is valid here, as the other connection point finds it."""
+        """Return the valid publications stored here, as a query from the other connection point sees them."""
         self.told()
         self.ask(FindValid(99, None, EVERYTHING))
         (found,) = self.told()
@@ -146,7 +146,7 @@ def test_what_is_valid_is_acknowledged_when_it_is_on_disk() -> None:
 
 
 def test_what_became_of_publications_is_entered_in_order_when_their_publisher_has_gone() -> None:
-    """The second acknowledgement has nothing to wait for itself, and is behind the first one all the same."""
+    """The second acknowledgement needs no disk write, but still queues behind the first."""
     bench = Bench()
     client = bench.login()
     key = bench.key(client)
@@ -208,7 +208,7 @@ def test_who_has_gone_is_not_told() -> None:
 
 
 def kept(bench: Bench, *for_ms: int) -> int:
-    """Have one publication kept for each of these times, and on disk; return the client's connection."""
+    """Retain and persist one publication for each time to live in `for_ms`; return the client's connection."""
     client = bench.login()
     for sequence, one in enumerate(for_ms, 1):
         bench.publish(client, sequence, for_ms=one)
