@@ -1,4 +1,4 @@
-"""A few seeds of the closed loop; `python -m tests.autoscale` runs more of them, at the policies' own pace."""
+"""Closed-loop autoscaler tests on a few seeds. `python -m tests.autoscale` runs more, with shorter intervals."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.selection import seeds, slow
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 COARSE_S = 60.0
-"""Between two signals of a long run here: a day takes seconds."""
+"""The signal interval for long scenarios, coarse enough to simulate a day in seconds."""
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def test_steady_load_changes_nothing(policy: ScalingPolicy, hours: int) -> None:
 
 
 def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
-    """The policy with the tolerance that a layer has by default."""
+    """Return the policy with each layer's tolerance reset to the default."""
     layers = {
         name: None if one is None else msgspec.structs.replace(one, tolerance=Tolerance())
         for name in LAYERS
@@ -50,8 +50,8 @@ def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first", "cost-first", "cupus"])
 @pytest.mark.parametrize("seed", [15, slow(24)])
 def test_steady_noise_changes_nothing_under_any_policy_with_the_default_tolerance(name: str, seed: int) -> None:
-    """Seeds whose exit point is 2 % below the edge of the balanced policy's band; at the pace at which a trend is seen
-    in few points. `python -m tests.autoscale --scenario steady` has the whole day.
+    """These seeds put the exit point 2% below the edge of the balanced policy's band, and trends rest on few samples.
+    `python -m tests.autoscale --scenario steady` simulates a whole day.
     """
     policy = default_tolerance(load_policy(CONFIGS / f"{name}.yaml"))
     outcome = play(seed, dataclasses.replace(SCENARIOS["steady"], hours=1.0), policy, start=START | Grid(1, 2).sizes)
@@ -61,7 +61,7 @@ def test_steady_noise_changes_nothing_under_any_policy_with_the_default_toleranc
 
 
 def test_peaks_that_recur_are_held_where_the_policy_says_so(policy: ScalingPolicy) -> None:
-    """Twenty seconds of eight times the load each ten minutes."""
+    """The load rises eightfold for 20 seconds every ten minutes."""
     spikes = dataclasses.replace(SCENARIOS["spikes"], hours=1.0)
     held = play(0, spikes, policy, 4.0)
     assert held.trouble == []
@@ -107,7 +107,7 @@ def test_subscription_changes_are_answered_with_partitions_which_go_again(policy
 
 
 def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy) -> None:
-    """The load falls to a tenth while the matchers are silent; the others shrink, the matchers only afterwards."""
+    """The load drops to 10% while matchers send no reports. Other layers shrink at once, matchers only later."""
     scenario = dataclasses.replace(SCENARIOS["missing"], silence=0.01)
     outcome = play(0, scenario, policy, 6.0)
     assert outcome.trouble == []
@@ -118,7 +118,7 @@ def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy) -> None:
 
 
 def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
-    """Up to nine tenths busy at eighty times the load, on one slice of each layer, and on time."""
+    """At 80 times the load, one slice per layer is up to 90% busy but still meets the latency objective."""
     outcome = play(1, SCENARIOS["wakes"], policy, 30.0)
     assert outcome.trouble == []
     assert outcome.card.missed == 0
@@ -126,7 +126,7 @@ def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
 
 
 def test_a_steep_rise_is_answered_at_once_by_what_it_needs() -> None:
-    """The first transition has the matchers at about the size that they keep."""
+    """The first transition already brings the matchers close to their final count."""
     policy = load_policy(CONFIGS / "latency-first.yaml")
     outcome = play(1, dataclasses.replace(SCENARIOS["step"], hours=0.55), policy, 2.0)
     assert outcome.reached_after == 1
@@ -136,7 +136,7 @@ def test_a_steep_rise_is_answered_at_once_by_what_it_needs() -> None:
 
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first"])
 def test_slices_that_share_full_cores_are_not_made_more(name: str) -> None:
-    """Two cores, and ten times a load that two slices carry; without knowing of cores it came to forty of them."""
+    """The load rises tenfold on two cores. An autoscaler that ignored CPU limits would grow to 40 slices."""
     policy = load_policy(CONFIGS / f"{name}.yaml")
     outcome = play(0, dataclasses.replace(SCENARIOS["cores"], hours=0.8), policy, 4.0)
     assert outcome.trouble == []
@@ -145,7 +145,7 @@ def test_slices_that_share_full_cores_are_not_made_more(name: str) -> None:
 
 @pytest.mark.parametrize("seed", [1, slow(2)])
 def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, seed: int) -> None:
-    """By the slices' own time these eight cores have room for five more after the step at 1,800 s, which ask for it."""
+    """Counting only the slices' CPU time, the eight cores seem to fit five more slices after the step at 1,800 s."""
     outcome = play(seed, dataclasses.replace(SCENARIOS["clients"], hours=0.55), policy, 4.0)
     assert outcome.trouble == []
     totals = [(at, sum(sizes.values())) for at, sizes in outcome.sizes]
@@ -165,7 +165,7 @@ def test_where_cores_are_free_clients_are_no_reason_not_to_grow(policy: ScalingP
 
 @pytest.mark.parametrize(("name", "most"), [("stay", 2), ("churn", 4)])
 def test_connection_points_are_for_those_who_connect(name: str, most: int) -> None:
-    """Clients that stay get no more of them than one with room; of those who come anew each gets the share it needs."""
+    """Long-lived connections justify only one spare connection point; reconnecting clients justify more."""
     policy = load_policy(CONFIGS / "latency-first.yaml")
     outcome = play(1, dataclasses.replace(SCENARIOS[name], hours=1.2), policy, 10.0)
     assert outcome.trouble == []
@@ -176,7 +176,7 @@ def test_connection_points_are_for_those_who_connect(name: str, most: int) -> No
 
 @pytest.mark.parametrize("at_s", [208, 240])
 def test_nothing_shrinks_as_the_load_rises(policy: ScalingPolicy, at_s: float) -> None:
-    """One matcher would do, before and after; its target has held for 240 s shortly after the rise."""
+    """One matcher suffices throughout, and the 240 s scale-in delay expires shortly after the load rises."""
     scenario = dataclasses.replace(SCENARIOS["wakes"], hours=0.16, rate=lambda _, at: 100.0 if at < at_s else 1000.0)
     outcome = play(0, scenario, policy, 4.0)
     assert outcome.trouble == []
@@ -197,7 +197,7 @@ def test_a_run_is_the_same_each_time(policy: ScalingPolicy) -> None:
 
 
 def test_the_reckoned_cluster_does_what_it_is_to_stand_for() -> None:
-    """Overloaded it is saturated, publications wait and delays grow; larger it works them off."""
+    """Under overload the simulated cluster saturates and queues grow. After scaling out, the backlog drains."""
     cluster = Cluster(0, SCENARIOS["step"], START)
     cluster.now_s = 1800
     for _ in range(10):

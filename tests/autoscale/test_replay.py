@@ -1,4 +1,4 @@
-"""Policies on recorded signals: the recording of a reckoned cluster, whose truth is known."""
+"""Replays policies on signals recorded from the simulated cluster, whose true behaviour is known."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_a_policy_that_cannot_grow_misses_the_service_level(
 
 
 def test_what_is_predicted_agrees_with_the_truth(policy: ScalingPolicy) -> None:
-    """The load of a recording with too many slices, replayed: sizes as the true cluster comes to have them."""
+    """Replaying an overprovisioned recording predicts the sizes that the simulated cluster really reaches."""
     lavish = msgspec.structs.replace(
         policy,
         layers=msgspec.structs.replace(
@@ -90,7 +90,7 @@ def test_what_is_predicted_agrees_with_the_truth(policy: ScalingPolicy) -> None:
     run = replay(policy, kept, plant, policy)
     truth = play(5, scenario, policy, INTERVAL_S)
     assert run.predicted_s > 0.5 * (run.measured_s + run.predicted_s)
-    # Never seen at fewer than eight matchers but for the first seconds, the model is off by some: within two of them.
+    # The model has hardly any data below eight matchers, so allow an error of two.
     ends = run.trace.points[-1].sizes["matcher"], truth.sizes[-1][1]["matcher"]
     assert abs(ends[0] - ends[1]) <= 2, ends
     assert run.card.cost == pytest.approx(truth.card.cost, rel=0.35)
@@ -160,7 +160,7 @@ def test_the_command_names_what_is_wrong(tmp_path: Path, folder: Path) -> None:
 def test_full_cores_hold_a_replayed_policy_by_what_others_take_of_them(
     policy: ScalingPolicy, recording: list[tuple[float, Signals]], plant: Fit
 ) -> None:
-    """The recorded cluster grows tenfold on a machine that clients fill but for a core, and so could do no better."""
+    """The recorded load grows tenfold while clients use all cores but one, so more slices could not help."""
 
     def beside(signals: Signals, others: float) -> Signals:
         slices = sum(one.useful_share or 0.0 for one in signals.slices)

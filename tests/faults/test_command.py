@@ -1,4 +1,4 @@
-"""What `python -m tests.faults` counts, without a cluster."""
+"""Tests how `python -m tests.faults` counts delivery errors, without a cluster."""
 
 from __future__ import annotations
 

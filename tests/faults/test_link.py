@@ -1,9 +1,8 @@
-"""The SDK through bad links, over real machines, with traffic all the while.
+"""Tests the SDK's documented guarantees under network faults, with real state machines and continuous traffic.
 
-Judged is what the manual promises today. A publisher: everything acknowledged is delivered once and in order, whatever
-its link does, and it goes on by itself. A subscriber whose session is not durable: in order and once; nothing is
-missing while its connection lasts; after a reconnect its subscriptions are in force before anything that it publishes
-itself goes out, and from then on nothing is missing again.
+A publisher recovers automatically, and every acknowledged publication is delivered once and in order. A non-durable
+subscriber receives notifications once and in order, and misses none while connected. After a reconnect, its
+subscriptions are restored before any of its own publications are sent.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ from tests.unit.conversation import conversation
 LAYERS = Layers(connection_points=2, access_points=2, matchers=2, exit_points=2)
 PATIENT = Config(layers=LAYERS)
 NERVOUS = Config(layers=LAYERS, timing=Timing(client_heartbeat_ms=50))
-"""A connection that says nothing is noticed soon."""
+"""A configuration with a short heartbeat, which detects half-open connections quickly."""
 QUICK = {"backoff_s": (0.002, 0.01), "connect_timeout_s": 30.0}
 BURST = 20
 ROUNDS = 12
-"""Faults in one test, each under traffic."""
+"""The number of faults injected per test."""
 
 Act = Callable[[FaultProxy, random.Random], Awaitable[None]]
 
@@ -82,7 +81,7 @@ async def late_doubles(proxy: FaultProxy, rng: random.Random) -> None:
 
 
 LASTING: dict[str, Act] = {"delay": nothing_but_delay, "slices": slices, "bandwidth": bandwidth}
-"""The connection survives these."""
+"""Faults that do not break the connection."""
 CUTTING: dict[str, Act] = {
     "reset": resets,
     "reset in pieces": resets_in_pieces,
@@ -93,12 +92,12 @@ CUTTING: dict[str, Act] = {
 
 
 def config_for(name: str) -> Config:
-    """Return the configuration for a fault: a heartbeat that is soon missed would end connections that are but slow."""
+    """Return the configuration for a fault. A short heartbeat would also drop connections that are merely slow."""
     return NERVOUS if name == "half-open" else PATIENT
 
 
 def way_to(local: LocalCluster, *places: int) -> Connector:
-    """Return a connector to these connection points in turn, as a URL with several hosts has it."""
+    """Return a connector that cycles through these connection points, like a URL with several hosts."""
     turn = 0
 
     async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
@@ -111,7 +110,7 @@ def way_to(local: LocalCluster, *places: int) -> Connector:
 
 
 def through(proxy: FaultProxy, client_id: str) -> Client:
-    """Return a client whose only way leads through the proxy."""
+    """Return a client that connects only through the proxy."""
 
     async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
         transport, _ = await asyncio.get_running_loop().create_connection(factory, "127.0.0.1", proxy.port)
@@ -134,7 +133,7 @@ async def reading(stream: AsyncIterator[object], into: list[int]) -> AsyncIterat
 
 
 def doubles(local: LocalCluster) -> int:
-    """Return how many publications the exit points have dropped as doubles."""
+    """Return the number of duplicate publications that the exit points have dropped."""
     roles = local._assembly.roles.items()
     return sum(role.machine.gauges()["duplicates"] for peer, role in roles if peer.layer == EXIT_POINT)
 
@@ -308,14 +307,14 @@ def test_a_subscriber_that_reconnects_misses_nothing_from_its_own_next_publicati
                 await eventually(lambda: subscriber.connected)
                 at = subscriber.reconnections
                 await subscriber.publish({"probe": number})
-                first = next_number + 1  # the one before may have been under way
+                first = next_number + 1  # the previous one may have been in flight
                 last = first + BURST
 
                 def over(last: int = last, at: int = at) -> bool:
                     return bool(got and got[-1] > last) or subscriber.reconnections > at
 
                 await eventually(over)
-                if subscriber.reconnections == at:  # else it was cut once more
+                if subscriber.reconnections == at:  # otherwise it was disconnected again
                     required += range(first, last)
             done = True
             await publishing

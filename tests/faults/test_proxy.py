@@ -1,4 +1,4 @@
-"""The proxy itself: what passes, what does not, and who learns of it."""
+"""Tests the fault proxy itself: which bytes it forwards, and which side sees each disconnect."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def frame(body: bytes) -> bytes:
 
 
 class Server:
-    """Keeps what each connection says, and answers each piece in capitals. ends: how each connection ended."""
+    """An echo server that replies in upper case, and records each connection's data and how it ended."""
 
     def __init__(self) -> None:
         self.got: list[bytes] = []
@@ -46,7 +46,7 @@ class Server:
         writer.close()
 
     async def until(self, got: list[bytes]) -> None:
-        """Wait for exactly this."""
+        """Wait until the server has received exactly this data."""
         while self.got != got:
             self.changed.clear()
             await self.changed.wait()

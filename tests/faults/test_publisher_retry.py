@@ -1,4 +1,4 @@
-"""A publisher's process is killed between send and acknowledgement, and another one goes on with its work."""
+"""Kills a publisher process between send and acknowledgement, and checks that a new one resumes correctly."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ async def test_a_killed_publisher_that_goes_on_from_its_acknowledgements_doubles
                     sys.executable, "-m", "tests.faults.publisher", *arguments, stdout=asyncio.subprocess.PIPE
                 )
                 assert process.stdout is not None
-                # Some of these lives end before their first acknowledgement, some send more than they hear of.
+                # Some processes die before their first acknowledgement, others with publications in flight.
                 lives_to = acknowledged + rng.choice((0, rng.randrange(1, 400)))
                 async for line in process.stdout:
                     acknowledged = int(line)
                     if kills < KILLS and lives_to < acknowledged < last and process.returncode is None:
-                        # More of it has arrived than it can have heard of.
+                        # Wait until more publications are delivered than the publisher has seen acknowledged.
                         await eventually(lambda heard=acknowledged: len(got) > heard)  # type: ignore[misc]
                         process.kill()
                         kills += 1
                         break
-                # What it had said before it died is known as well, or is not: either way nothing is doubled.
+                # There must be no duplicates, whether or not the successor knows the last printed acknowledgements.
                 if rng.random() < 0.5:
                     async for line in process.stdout:
                         acknowledged = int(line)
@@ -71,7 +71,7 @@ async def test_without_its_instance_a_new_life_is_somebody_else() -> None:
             await second.publish({"n": 1})
         assert [(await anext(stream)).sequence for _ in range(2)] == [1, 1]
         async with local.connect("publisher", instance=first.instance, first_sequence=1) as third:
-            await third.publish({"n": 1})  # the cluster has it
+            await third.publish({"n": 1})  # a duplicate of an earlier publication
             assert third.acknowledged == 1
             await third.publish({"n": 2})
         assert (await anext(stream)).attributes == {"n": 2}

@@ -1,4 +1,4 @@
-"""The autoscaler on real Ray clusters: layers follow the load out and in, and nothing is lost for it."""
+"""On real Ray clusters, the autoscaler scales layers out and in with the load, without losing messages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.live.traffic import traffic
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
@@ -31,7 +31,7 @@ CONFIGS = Path(__file__).parents[2] / "configs"
 LOAD = {"utilization", "slo delay", "slo subscribing", "queue"}
 CONFIGURED = {"connection_point": 2, "access_point": 2, "matcher": 3, "exit_point": 2}
 LIGHTER = 40
-"""So much that a fast machine grows as well; who has nothing to do is idle on any."""
+"""The divisor for utilization targets, large enough that even a fast host scales out."""
 
 POLICY = """\
 apiVersion: kittiwake/v1
@@ -52,7 +52,7 @@ guards: {warmup_s: 1, min_gain: 0}
 
 
 async def until_matchers(broker: Broker, count: int) -> dict[str, Any]:
-    """Return what explain says once there are so many and nothing is underway."""
+    """Wait for `count` matchers and no operation in progress, then return the autoscaler's explanation."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             found = await broker.admin.autoscaler("explain", count=100)
@@ -92,10 +92,10 @@ def test_it_follows_the_load_and_nothing_is_lost(tmp_path: Path) -> None:
 
 
 def lightened(directory: Path) -> Path:
-    """Write configs/cluster.yaml with its policy, for a load that any machine can take; return the cluster's path.
+    """Write a copy of configs/cluster.yaml whose policy reacts to a light load, and return its path.
 
-    A slice counts as busy at a LIGHTER-th of what the policy says, and no layer grows by more than one. Cores that
-    other work keeps busy, the load's own included, hold nothing back.
+    Utilization targets are divided by LIGHTER, and each layer grows by at most one slice. Busy host cores do not block
+    scaling.
     """
     cluster = yaml.safe_load((CONFIGS / "cluster.yaml").read_text(encoding="utf-8"))
     policy = yaml.safe_load((CONFIGS / cluster["autoscaler"]).read_text(encoding="utf-8"))
@@ -114,9 +114,9 @@ def lightened(directory: Path) -> Path:
 
 @pytest.mark.slow
 def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls_tenfold(tmp_path: Path) -> None:
-    """configs/cluster.yaml with configs/autoscaler.yaml, lightened, on a Ray cluster that somebody else runs, as
-    `address: auto` finds it; by the benchmark, which overrides ports and data directory, quickens the policy, and
-    compares all that was delivered with what brute force says.
+    """Run the benchmark on the shipped configuration, tuned for a light load, on an external Ray cluster (`address:
+    auto`). The benchmark overrides ports and data directory, speeds up the policy, and checks deliveries by brute
+    force.
     """
     prepare_environment()
     from ray.cluster_utils import Cluster

@@ -1,4 +1,4 @@
-"""Defined conditions on a real Ray cluster: their connection point leaves, and the next one is killed."""
+"""Defined conditions on a real Ray cluster survive removal of their connection point and a kill of the next."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = live_marks
 
 
 class Numbers:
-    """Publishes 1, 2, 3 ... until it is `done`. sums: by condition, the results that a subscriber has got."""
+    """Publishes 1, 2, 3 ... until `done`. `sums` holds the results received for each condition."""
 
     def __init__(self):
         self.count = 0
@@ -34,7 +34,7 @@ class Numbers:
     async def read(self, subscription):
         async for one in subscription:
             sums = self.sums[one.attributes["condition"]]
-            if not (one.redelivered and one.number <= len(sums)):  # by the subscriber's own session
+            if not (one.redelivered and one.number <= len(sums)):  # skip the session's redeliveries
                 sums.append(one.attributes["x"])
 
     async def more(self):
@@ -57,7 +57,7 @@ def test_each_result_is_published_once_while_its_home_leaves_and_is_killed(tmp_p
 
     def define():
         with connect_sync(url) as client:
-            client.define("sum", config.conditions["sum"])  # returns when it runs
+            client.define("sum", config.conditions["sum"])  # returns once the condition is running
             client.define("sum-of-sums", of="sum", show="sum(x) as x")
             client.undefine(client.define("passing", every=1).name)
             return [(one.name, one.kind) for one in client.conditions()]

@@ -1,4 +1,4 @@
-"""Ray's control service (GCS) is killed under `kittiwake up`: lanes do not need it, and the next `up` goes on."""
+"""Kills Ray's control service (GCS) under `kittiwake up`: traffic continues, and the cluster can be restarted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.live.traffic import traffic
 pytestmark = pytest.mark.live
 
 RAY_GIVES_UP_S = 10
-"""Instead of 60: after that Ray ends its nodes and who is connected to it."""
+"""How long Ray waits for its control service before it stops all nodes and drivers. The default is 60 s."""
 
 
 def control_service(up: Up) -> int:
@@ -27,8 +27,8 @@ def control_service(up: Up) -> int:
 
 
 def end_agents(up: Up) -> None:
-    """Wait until nothing runs but Ray's agents, and kill them: they try for a minute, whatever is set, to tell the
-    control service why their node has ended.
+    """Wait until only Ray's agents remain, and kill them. Regardless of settings, they would spend a minute trying to
+    report their node's exit to the control service.
     """
     wait_for(lambda: all("Agent" in line for line in up.left_over()), lambda: f"still running: {up.left_over()}")
     for line in up.left_over():

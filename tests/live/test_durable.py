@@ -1,4 +1,4 @@
-"""Durable sessions on a real Ray cluster: their connection point leaves, the one that has taken them over is killed."""
+"""Durable sessions on a real Ray cluster survive removal of their connection point and a kill of the next."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from tests.live.test_recovery import back, member
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
 FILTERS = ("no2 > 60 or o3 > 60", 'station starts_with "S1" and not (o3 < 50)')
 WINDOW = 32
-"""What a subscriber may have and not have acknowledged."""
+"""The maximum number of unacknowledged notifications per subscriber."""
 MANY = 300
-"""Publications of each publisher between two events, at least."""
+"""The minimum number of publications per publisher between two test steps."""
 
 
 class Readings:
-    """Publishers that do not stop. made: by publisher, what was published, all of it acknowledged in the end."""
+    """Continuous publishers. `made` holds each one's publications, all of which are eventually acknowledged."""
 
     def __init__(self) -> None:
         self.made: dict[str, list[dict[str, Any]]] = {}
@@ -55,12 +55,12 @@ class Readings:
             await asyncio.sleep(rng.random() * 0.02)
 
     async def more(self) -> None:
-        """Wait until each has published MANY more."""
+        """Wait until each publisher has sent MANY more publications."""
         before = {name: len(made) for name, made in self.made.items()}
         await eventually(lambda: all(len(made) >= before[name] + MANY for name, made in self.made.items()))
 
     def expected(self, text: str, since: dict[str, int]) -> set[tuple[str, int]]:
-        """Return what a subscription is to get that was confirmed when so many were made."""
+        """Return the expected matches for a filter that was confirmed at the publication counts in `since`."""
         filter = parse(text)
         return {
             (name, sequence)
@@ -71,7 +71,7 @@ class Readings:
 
 
 class Reader:
-    """A durable subscriber, whatever its program does. got: everything that it was handed."""
+    """A durable subscriber across client restarts. `got` holds every notification it received."""
 
     def __init__(self, readings: Readings, client_id: str, url: str, text: str) -> None:
         self._readings = readings
@@ -81,13 +81,13 @@ class Reader:
         self.since: dict[str, int] = {}
         self.got: list[Notification] = []
         self.again = 0
-        """How often a program began that did not know what the one before had got."""
+        """The number of restarts that may each cause a window of redeliveries."""
 
     def connect(self) -> Client:
         return connect(self._url, **self._options)
 
     async def begin(self, client: Client) -> Subscription:
-        # What is published while it is being opened may come or not: here nothing is.
+        # Publications sent while a subscription is opening may or may not arrive, so none are sent here.
         subscription = await client.subscribe(self.text)
         self.since = {name: len(made) for name, made in self._readings.made.items()}
         return subscription
@@ -97,7 +97,7 @@ class Reader:
             self.got.append(notification)
 
     def check(self) -> None:
-        """Everything once and in order, but for what is flagged: within the window for each time it could be."""
+        """Assert in-order, exactly-once delivery, except for at most one window of flagged duplicates per restart."""
         first: dict[tuple[str, int], Notification] = {}
         doubles = 0
         for one in self.got:
@@ -124,12 +124,12 @@ class Reader:
 
 
 async def slots(broker: Broker) -> list[int]:
-    """Return the connection points that there are."""
+    """Return the slots of the current connection points."""
     return [row["slot"] for row in (await broker.status())["members"] if row["layer"] == "connection_point"]
 
 
 async def homes(broker: Broker, slot: int) -> int:
-    """Return how many durable sessions a connection point says that live with it."""
+    """Return the number of durable sessions that a connection point reports hosting."""
     return int((await member(broker, "connection_point", slot))["counters"]["durable_sessions"])
 
 
@@ -168,7 +168,7 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
                     while await homes(broker, 1) != 2:
                         await asyncio.sleep(0.05)
 
-                # Their home leaves.
+                # Remove the connection point that hosts the sessions.
                 assert (await broker.admin.scale(connection_points=1, timeout_s=PATIENCE_S))["state"] == "done"
                 async with asyncio.timeout(PATIENCE_S):
                     while await slots(broker) != [0]:
@@ -179,18 +179,19 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
                     while await homes(broker, 0) != 2:
                         await asyncio.sleep(0.05)
 
-                # The next one is killed.
+                # Kill the connection point that took them over.
                 former = await member(broker, "connection_point", 0)
                 os.kill(former["pid"], signal.SIGKILL)
                 await back(broker, "connection_point", 0, former)
                 here.again += 1
                 await readings.more()
 
-                # The other program comes again, by the address of the one that has left and the one that stays.
+                # The offline client reconnects with the addresses of both the removed and the remaining connection
+                # point.
                 detached = await stack.enter_async_context(away.connect())
                 assert detached.resumed
                 assert detached.held == {0: away.text}
-                away.again += 2  # its first program's last ones, and a window at the kill
+                away.again += 2  # one window for the client restart, one for the kill
                 collecting = asyncio.create_task(away.read(await detached.take_up(0)))
                 try:
                     await readings.more()
@@ -198,7 +199,7 @@ def test_the_home_of_sessions_leaves_and_the_next_one_is_killed(tmp_path: Path) 
                     readings.done = True
                     await asyncio.gather(*sending)
                     await eventually(lambda: not here.missing and not away.missing)
-                    await asyncio.sleep(0.2)  # for doubles
+                    await asyncio.sleep(0.2)  # give duplicates time to arrive
                     assert attached.sessions_lost == detached.sessions_lost == 0
                     assert not attached.dropped
                     assert not detached.dropped

@@ -1,4 +1,4 @@
-"""The hostile benchmark, small: it runs, every attack ends, and the victim loses nothing."""
+"""A small run of the hostile-client benchmark: every attack ends, and the well-behaved client loses nothing."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_the_victim_of_a_small_attack_loses_nothing() -> None:
     assert "damaged" not in set().union(*ends.values()), "the broker's own frames are whole"
     assert {"malformed", "too_large"} <= ends["random bytes"]
     assert ends["bombs"] == {"malformed"}
-    # A broker that answers faster than the attacker writes is never out of credit.
+    # If the broker grants credit faster than the attacker writes, the attacker never exceeds it.
     assert ends["over credit"] <= {"over_credit", "reset", "held"}
     assert figures["attacks"]["bad publications"]["rejected_publications"] > 0
     assert max(figures["rss_growth_mb"].values()) < 40.0, "what is held is bounded; bench.hostile has the figures"

@@ -1,4 +1,4 @@
-"""A user that wants more than its role allows, on a real cluster: it is held to that, and the others lose nothing."""
+"""On a real cluster, a user who exceeds the role's limits is throttled, and other users lose nothing."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def subscribe_at_great_cost(client: Client) -> None:
 
 
 async def ignore_the_credit(url: str) -> str:
-    """Publish far more than Welcome has allowed; return the code with which the connection ends."""
+    """Publish far beyond the credit granted in Welcome, and return the code that closes the connection."""
     host, _, port = url.removeprefix("kittiwake://").rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     hello = frames.Hello(frames.VERSION, "greedy/rude", 1, 100, user="greedy", password=SECRET)
@@ -86,10 +86,10 @@ async def ignore_the_credit(url: str) -> str:
 
 
 async def run(up: Up) -> tuple[int, float, str, list[int], int]:
-    """Let greedy do its worst beside a victim.
+    """Run the user `greedy` above its limits, alongside a well-behaved user.
 
-    Returns: how much greedy has published, in how many seconds, how its rude connection ended, what the victim got, and
-    how often clients lost their connection.
+    Returns: greedy's publication count, the elapsed seconds, the close code of its over-credit connection, the numbers
+    that the other user received, and the number of disconnects.
     """
     (url,) = up.endpoints
     async with (
@@ -132,7 +132,7 @@ async def run(up: Up) -> tuple[int, float, str, list[int], int]:
 
 def test_who_wants_too_much_is_held_to_its_rate_and_not_cut_off(up: Up) -> None:
     taken, elapsed_s, end, got, lost = asyncio.run(run(up))
-    # At the beginning each client may publish its part of a second's worth, and those who come first a larger one.
+    # Allow for the initial burst: each client gets a share of one second's quota, and early clients a larger one.
     assert 0 < taken <= RATE * (elapsed_s + CLIENTS)
     assert end == "over_credit"
     assert got == list(range(1, 501))

@@ -1,4 +1,4 @@
-"""The benchmarks of overload, slow subscribers, herds, logins and writing, small: they end and lose nothing."""
+"""Small runs of the overload, slow-subscriber, herd, login and output benchmarks finish without losses."""
 
 from __future__ import annotations
 

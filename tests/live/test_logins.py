@@ -1,6 +1,7 @@
-"""Users log in to a real cluster, guests with a token or through a directory of this test; no secret shows anywhere.
+"""Tests logins to a real cluster by password, token and external directory, and that no secret leaks.
 
-The last test ends the cluster."""
+The last test stops the cluster.
+"""
 
 from __future__ import annotations
 
@@ -39,10 +40,10 @@ SECRETS = (SECRET, PASSWORD, WRONG)
 
 
 class Directory(BaseHTTPRequestHandler):
-    """Knows luis."""
+    """A mock user directory over HTTP that accepts the user `luis`."""
 
     def do_POST(self) -> None:
-        """Answer a question."""
+        """Answer a login request."""
         said = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         answer = json.dumps({"role": "operator", "seconds": 60}).encode()
         self.send_response(200 if (said["user"], said["password"]) == ("luis", PASSWORD) else 403)
@@ -51,7 +52,7 @@ class Directory(BaseHTTPRequestHandler):
         self.wfile.write(answer)
 
     def log_message(self, format: str, *arguments: object) -> None:
-        """Say nothing."""
+        """Suppress request logging."""
 
 
 @pytest.fixture(scope="module")
@@ -131,7 +132,7 @@ def test_the_console_opens_with_the_printed_key_and_for_an_operator_of_the_direc
 
 
 async def log_in(url: str) -> None:
-    """Log in rightly and wrongly, in each way that there is."""
+    """Log in by every method, with both valid and invalid credentials."""
     for user, password in (("device", SECRET), ("maria", PASSWORD), ("maria", PASSWORD)):
         async with connect(url, user=user, password=password, connect_timeout_s=PATIENCE_S) as client:
             await client.publish({"n": 1})
@@ -141,7 +142,7 @@ async def log_in(url: str) -> None:
 
 
 def send_damaged(port: int) -> None:
-    """Send logins with a secret that are damaged in one way and another."""
+    """Send malformed login frames that contain a secret."""
     whole = encode_frame(frames.Hello(1, "device/1", 5, 10, user="device", password=SECRET))
     for data in (whole[:-1] + b"\xff", whole + whole, whole[:4] + b"\x9f" + whole[5:], whole[:-5]):
         with socket.create_connection(("127.0.0.1", port)) as client:
@@ -172,7 +173,7 @@ def test_a_secret_shows_nowhere(up: Up) -> None:
     seen["arguments"] = b"\n".join(arguments)
     logs = {Path(os.fsdecode(found)) for found in re.findall(rb"(/[^\0= ]+/session_[^\0/ ]+)", seen["arguments"])}
     assert logs, "Ray's folder is named in the arguments of its processes"
-    for moment in ("running", "ended"):  # Ray's folder may go with it
+    for moment in ("running", "ended"):  # Ray's log folder may be deleted at shutdown
         for path in (path for folder in (up.config_path.parent, *logs) for path in folder.rglob("*")):
             if path.is_file():
                 seen[f"{path}, {moment}"] = path.read_bytes()

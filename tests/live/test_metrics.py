@@ -1,4 +1,4 @@
-"""Metrics of a real cluster under load: every endpoint that discovery names is scraped, by HTTP, and its books hold."""
+"""Scrapes every discovered metrics endpoint of a real cluster under load, and checks that the counters add up."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ from tests.live.traffic import traffic
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
 SERIES_MOST = 1000
-"""Of one family, over the whole cluster."""
+"""The maximum number of series per metric family across the cluster."""
 NAMES = {metric.name: metric for metric in METRICS}
 TLS = {"kittiwake_certificate_expires_seconds"}
-"""Of client ports with TLS, which this cluster does not have."""
+"""Metrics that exist only with TLS, which this cluster does not use."""
 
 Samples = dict[tuple[str, tuple[str, ...]], float]
-"""By name, and the values of the labels."""
+"""Sample values, keyed by metric name and label values."""
 
 
 def get(address: str, path: str = "/metrics") -> str:
@@ -63,12 +63,12 @@ def targets(document: str) -> dict[str, str]:
 
 
 async def scrape(addresses: Iterable[str]) -> list[Samples]:
-    """Scrape all of them at the same time."""
+    """Scrape all addresses concurrently."""
     return list(map(read, await asyncio.gather(*(asyncio.to_thread(get, address) for address in addresses))))
 
 
 def total(scrapes: Iterable[Samples], name: str, *labels: str) -> float:
-    """Return a metric's sum over the series that have these values of labels among theirs."""
+    """Return a metric's sum over the series that have all the given label values."""
     return sum(
         value
         for samples in scrapes
@@ -78,7 +78,7 @@ def total(scrapes: Iterable[Samples], name: str, *labels: str) -> float:
 
 
 def check_books(samples: Samples) -> None:
-    """Every process's own books hold exactly, whenever it is scraped."""
+    """Assert that one process's counters balance exactly, as they must in every scrape."""
     accepted = total([samples], "publications_accepted_total")
     outcomes = ("matched_total", "unmatched_total", "rejected_total", "repeated_total", "abandoned_total", "in_flight")
     assert accepted == sum(total([samples], f"publications_{outcome}") for outcome in outcomes)
@@ -90,7 +90,7 @@ def check_books(samples: Samples) -> None:
 
 
 async def found(path: Path, wanted: Mapping[str, bool], former: str = "") -> dict[str, str]:
-    """Wait until these instances are there, or not; none of them at the former address."""
+    """Wait until discovery lists or omits each instance as `wanted` says, with none at the address `former`."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             now = targets(path.read_text())
@@ -100,7 +100,7 @@ async def found(path: Path, wanted: Mapping[str, bool], former: str = "") -> dic
 
 
 async def settled(addresses: Iterable[str]) -> list[Samples]:
-    """Scrape until nothing is underway any more."""
+    """Scrape until no publications are in flight."""
     addresses = list(addresses)
     async with asyncio.timeout(PATIENCE_S):
         while True:
@@ -111,12 +111,12 @@ async def settled(addresses: Iterable[str]) -> list[Samples]:
 
 
 async def check_found_alike(broker: Broker, path: Path) -> dict[str, str]:
-    """Discovery by file and by HTTP say the same, and the status as well; return it."""
+    """Assert that file discovery, HTTP discovery and the status agree, and return the targets."""
     status = await broker.status()
     by_http = targets(await asyncio.to_thread(get, status["metrics_address"], "/targets"))
     async with asyncio.timeout(PATIENCE_S):
         while (by_file := targets(path.read_text())) != by_http:
-            await asyncio.sleep(0.05)  # the file is looked after a few times a second
+            await asyncio.sleep(0.05)  # the file is updated a few times per second
     assert by_file["coordinator"] == status["metrics_address"]
     assert set(by_file.values()) == {status["metrics_address"], *(row["metrics_address"] for row in status["members"])}
     return by_file
@@ -185,7 +185,7 @@ def test_every_slice_is_found_and_scraped_and_its_books_hold(tmp_path: Path) -> 
             assert total(scrapes, "recovery_seconds_count", "all") == 1
             assert total(scrapes, "slices", "matcher") == 2
 
-            # The coordinator's next life has the endpoints from the roles, which run on.
+            # A restarted coordinator learns the metrics endpoints from the slices, which keep running.
             former = known["coordinator"]
             os.kill((await broker.status())["coordinator"]["pid"], signal.SIGKILL)
             await found(path, dict.fromkeys(known, True), former)

@@ -1,4 +1,4 @@
-"""MQTT clients as they are, at a cluster that `kittiwake up` has started without a word about MQTT."""
+"""Tests unmodified MQTT clients against `kittiwake up` with the default MQTT configuration."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.live
 
 @pytest.fixture
 def ports(large: Up) -> list[int]:
-    """The ports of both connection points, as `status` tells them."""
+    """Return the MQTT ports of both connection points, from `kittiwake status`."""
     _, document = large.status()
     addresses = [row["mqtt_address"] for row in document["members"] if row["mqtt_address"]]
     assert f"MQTT clients connect to mqtt://{','.join(addresses)}\n" in large.stderr
@@ -36,7 +36,7 @@ def test_mosquittos_programs_over_two_connection_points(ports: list[int]) -> Non
     command = ["mosquitto_sub", *where, "-p", str(ports[1]), "-t", "where/no2 > 40/live/#", "-v", "-C", "1"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as listening:
         deadline = time.monotonic() + PATIENCE_S
-        # It does not tell when it has subscribed.
+        # The client does not report when it has subscribed, so keep publishing.
         while listening.poll() is None and time.monotonic() < deadline:
             for value in (39, 41):
                 sent = [*where, "-p", str(ports[0]), "-t", "live/28", "-m", json.dumps({"no2": value})]

@@ -1,4 +1,4 @@
-"""Node-RED without its editor, and MQTT.js over WebSocket, unchanged at a cluster that `kittiwake up` has started."""
+"""Tests unmodified headless Node-RED, and MQTT.js over WebSocket, against `kittiwake up`."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def flows(port, version):
 
 
 async def seen_by_node_red(port):
-    """Return the values that each node has passed on, of 30, 45, 60 and 20."""
+    """Publish 30, 45, 60 and 20, and return the values that each Node-RED node forwarded."""
     seen, ready, ended = defaultdict(list), set(), set()
     async with asyncio.timeout(PATIENCE_S), aiomqtt.Client("127.0.0.1", port, timeout=PATIENCE_S) as client:
         await client.subscribe("seen/#", qos=1)
 
         async def publish():
             probes = 0
-            while len(ready) < 2 * len(SUBSCRIPTIONS):  # Node-RED does not tell when it has subscribed
+            while len(ready) < 2 * len(SUBSCRIPTIONS):  # Node-RED does not report when it has subscribed
                 probes += 1
                 await client.publish(f"red/probe{probes}", '{"no2": 41}', qos=1)
                 await asyncio.sleep(0.2)

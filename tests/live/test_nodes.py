@@ -1,4 +1,4 @@
-"""A cluster on a Ray cluster of three nodes that somebody else runs: it spreads over them, and one of them is lost."""
+"""Kittiwake spreads its slices over an external three-node Ray cluster, and survives the loss of a node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.live.traffic import traffic
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
@@ -103,7 +103,7 @@ def test_a_node_that_is_lost_is_made_up_for_on_the_others(live: Lasting, raylets
             await asyncio.to_thread(raylets.remove_node, lost, allow_graceful=False)
             for row in gone:
                 await back(broker, row["layer"], row["slot"], row)
-        for row in (await broker.status())["members"]:  # `back` has seen a coordinator
+        for row in (await broker.status())["members"]:  # `back` has already reached a coordinator
             assert parent(row["pid"]) != lost_pid
 
     live.run(story())

@@ -1,4 +1,4 @@
-"""Exit points that are killed while they write, on a real Ray cluster: each matched publication is written once."""
+"""Kills exit points on a real Ray cluster while they write: each matched publication is still written once."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.selection import slow
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
@@ -43,7 +43,7 @@ def rows_in(place: Path) -> list[dict[str, Any]]:
 
 
 async def write_stored(broker: Broker, made: Traffic, acknowledged: list[int], enough: asyncio.Event) -> None:
-    """Publish what matches, one by one, and keep what was acknowledged as stored, until it is enough."""
+    """Publish matching messages one at a time until `enough` is set, recording those acknowledged as stored."""
     async with connect(broker.endpoints[0], client_id="careful") as client:
         mine = made.published.setdefault("careful", [])
         while not enough.is_set():
@@ -100,8 +100,8 @@ def test_exit_points_die_while_they_write(tmp_path: Path, slots: tuple[int, ...]
 
 @pytest.mark.slow
 def test_what_is_killed_leaves_nothing_unread_and_goes_on(tmp_path: Path) -> None:
-    """Of an exit point that dies at the end the rows are sealed by `up`, of a whole cluster that dies by who reads; and
-    where everything was killed, with Ray, `up` goes on.
+    """`up` seals the rows of an exit point that dies at shutdown, and the reader seals them if the whole cluster dies.
+    `up` also resumes after everything, including Ray, was killed.
     """
     output = {"path": str(tmp_path / "output"), "segment_age_s": 3600}
     up = Up(tmp_path, name="power", client_port={"port": free_ports(1)}, output=output)

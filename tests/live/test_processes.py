@@ -1,4 +1,4 @@
-"""What the live tests start is ended with all that it has started, and its last words are told; without a cluster."""
+"""Tests the subprocess helpers, without a cluster: they kill whole process trees and report the last output."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_a_process_is_ended_with_its_descendants() -> None:
     end(process)
     assert process.returncode is not None
     wait_for(lambda: not lives(child), "its child goes on")
-    end(process)  # one that has ended is left alone
+    end(process)  # no effect on a process that has exited
 
 
 def test_a_command_that_fails_is_told_with_its_last_words() -> None:

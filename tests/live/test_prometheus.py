@@ -1,4 +1,4 @@
-"""A real Prometheus watches a cluster that is loaded, scaled twice and loses a matcher: panels and rules have data."""
+"""Dashboards and rules have data after a real Prometheus scrapes a cluster that scales and loses a matcher."""
 
 from __future__ import annotations
 
@@ -33,15 +33,16 @@ from tests.unit.metrics.test_rules import ALERTS, RECORDED, rules
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(PROGRAM is None, reason="Prometheus (Debian package prometheus) is not installed"),
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
 NAME = "watched"
 NOT_HERE = {"kittiwake_efficiency", "kittiwake_karp_flatt", "kittiwake_certificate_expires_seconds"}
-"""This cluster does not run for so long that the autoscaler's model is sure to say what it has learned, and its client
-port has no TLS: it may be that nothing exports these. As soon as something does, there must be data."""
+"""Metrics that may be absent, because the run is too short for the autoscaler's model and the client port has no TLS.
+If they are exported, their queries must return data.
+"""
 
 T = TypeVar("T")
 
@@ -61,12 +62,12 @@ EXPRESSIONS = [*boards(), *((rule["record"], rule["expr"]) for rule in rules("re
 
 
 def has_data(series: list[Series]) -> bool:
-    """Tell whether there is a number among the points."""
+    """Return whether any series has a value other than NaN."""
     return any(not math.isnan(value) for one in series for value in one.values)
 
 
 def missing(server: Prometheus, window: render.Window) -> dict[str, str]:
-    """Return the expressions without data, by where they are; not those about what this cluster does not have."""
+    """Return the expressions without data, by location, except those on metrics that this cluster lacks."""
     exported = {one.labels["__name__"] for one in server.now('count by (__name__) ({__name__=~"kittiwake_.*"})')}
     found = {}
     for where, expr in EXPRESSIONS:
@@ -78,7 +79,7 @@ def missing(server: Prometheus, window: render.Window) -> dict[str, str]:
 
 
 async def until(condition: Callable[[], T], what: str) -> T:
-    """Return what a question to Prometheus returns once that is true; fail with `what` after PATIENCE_S."""
+    """Poll Prometheus until `condition` returns a true value, and return it; fail with `what` after PATIENCE_S."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         answer = await asyncio.to_thread(condition)
@@ -111,7 +112,7 @@ async def shown(broker: Broker) -> None:
 
 
 def policy(directory: Path) -> str:
-    """Return the path of a policy that only advises, and at this load always has more matchers in mind than it may."""
+    """Write an advisory policy that always wants more matchers than its maximum at this load; return its path."""
     document = yaml.safe_load((CONFIGS / "autoscaler.yaml").read_text(encoding="utf-8"))
     document |= {"mode": "advise", "evaluate_interval_s": 1, "look_back_period_s": 3}
     # Other tests may keep all cores busy meanwhile.
@@ -126,7 +127,7 @@ def policy(directory: Path) -> str:
 
 @pytest.fixture(scope="module")
 def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Prometheus, render.Window]]:
-    """A Prometheus that has seen what the module's head says, and the time of it; the cluster is gone."""
+    """Yield a Prometheus that has scraped the whole scenario, and its time range. The cluster has stopped by then."""
     directory = tmp_path_factory.mktemp("watched")
     port = free_ports(2)
     config = Config(
@@ -180,7 +181,7 @@ async def bounded(work: Coroutine[Any, Any, None]) -> None:
 def test_every_panel_and_recorded_rule_has_data(watched: tuple[Prometheus, render.Window]) -> None:
     server, window = watched
     assert not missing(server, window)
-    # What the fixture did is seen: the sizes between which it went, the transitions, the recovery.
+    # The metrics show the fixture's layer sizes, transitions and recovery.
     sizes = server.range(f'kittiwake_slices{{cluster="{NAME}"}}', window.start_s, window.end_s, SCRAPE_S)
     seen = {one.labels["layer"]: set(one.values) for one in sizes}
     assert seen["matcher"] >= {1.0, 3.0, 2.0}
@@ -204,7 +205,7 @@ def test_every_rule_is_evaluated_without_an_error(watched: tuple[Prometheus, ren
 
 
 def test_what_alerts_watch_exists(watched: tuple[Prometheus, render.Window]) -> None:
-    """A healthy cluster raises none of them, so that the expression says nothing; the metrics must be there."""
+    """Alert expressions are empty on a healthy cluster, so check that the metrics they use exist."""
     server, window = watched
     names = {one.name for rule in ALERTS for one in selectors(rule["expr"])} - NOT_HERE
     assert len(names) > 10

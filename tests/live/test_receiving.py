@@ -1,4 +1,4 @@
-"""What a user may receive changes on a real cluster, under load and while slices are killed."""
+"""Changes a user's receive permissions on a real cluster, under load and while slices are killed."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.live
 SECRET = made_secret(b"kittiwake-live-tests")
 ROLES = {"narrow": "district == 3", "wide": "district in (3, 4)"}
 RATE = 2500
-"""Publications a second; maria has two clients, and so gets up to twice as many notifications."""
+"""Publications per second. The user maria has two clients, so she receives up to twice as many notifications."""
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
 
 
 class Load:
-    """Publishes all the time, odd numbers for district 3 and even ones for district 4, and notes what maria gets."""
+    """Publishes odd numbers to district 3 and even numbers to district 4, and records which ones maria receives."""
 
     def __init__(self) -> None:
         self.sent = 0
@@ -88,7 +88,7 @@ def pid_of(up: Up, layer: str, slot: int) -> int:
 
 
 async def run(up: Up) -> tuple[Load, list[tuple[str, int, int]]]:
-    """Change the role four times, and kill a slice during two of them; return what holds in which stretch."""
+    """Change maria's role four times, killing a slice during two changes. Return each role's range of numbers."""
     load = Load()
     urls = up.endpoints
     options: dict[str, Any] = {"password": SECRET, "connect_timeout_s": PATIENCE_S}

@@ -1,4 +1,4 @@
-"""Roles that are killed on a real Ray cluster, while publishers and subscribers go on: another takes the slot."""
+"""Kills slices on a real Ray cluster under traffic, and checks that replacements take over their slots."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.live.traffic import traffic
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
@@ -35,11 +35,11 @@ TWO = Layers(connection_points=2, access_points=2, matchers=2, exit_points=2)
 
 KILLED = (("matcher", 0), ("access_point", 1), ("exit_point", 0))
 STOPPED = (("exit_point", 1), ("access_point", 0), ("matcher", 1))
-"""Who dies of which signal: each slice of these layers once."""
+"""Slices to stop by signal, as (layer, slot)."""
 
 
 async def member(broker: Broker, layer: str, slot: int) -> dict[str, Any]:
-    """Return the row of a slice."""
+    """Return a slice's row in the cluster status."""
     members = (await broker.status())["members"]
     return next(row for row in members if (row["layer"], row["slot"]) == (layer, slot))
 
@@ -51,7 +51,7 @@ async def back(broker: Broker, layer: str, slot: int, former: dict[str, Any]) ->
             try:
                 status = await broker.status()
             except KittiwakeError:
-                await asyncio.sleep(0.1)  # the coordinator may have been there as well, and is started anew
+                await asyncio.sleep(0.1)  # the coordinator may be restarting too
                 continue
             row = next((row for row in status["members"] if (row["layer"], row["slot"]) == (layer, slot)), {})
             if status["state"] == "serving" and row.get("state") == "serving" and row["pid"] != former["pid"]:
@@ -87,7 +87,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
         client_port=ClientPort(port=0),
         mqtt=MqttSettings(port=free_ports(2)),
         layers=TWO,
-        timing=Timing(role_lost_ms=4_000),  # one that is stopped is waited for so long
+        timing=Timing(role_lost_ms=4_000),  # how long a stopped process takes to be declared lost
     )
     with lasting(config) as made:
         yield made
@@ -110,7 +110,7 @@ def test_any_role_may_die(live: Lasting) -> None:
         status = await broker.status()
         assert status["recovered"] == before + 4
         assert status["recoveries"][-1]["replaced"] == ["connection_point 1"]
-        async with traffic(broker):  # the connection point is where it was
+        async with traffic(broker):  # the connection point keeps its address
             operation = await broker.admin.scale(matchers=3, timeout_s=PATIENCE_S)
             assert operation["state"] == "done"
 
@@ -127,7 +127,7 @@ def test_a_stopped_process_is_replaced_and_changes_nothing_any_more(live: Lastin
 
 
 async def given(url: str) -> dict[str, list[int]]:
-    """Return what a new subscription is given of each key."""
+    """Return the initial values that a new subscription receives for each key."""
     async with connect(url, client_id="reader") as reader:
         subscription = await reader.subscribe("exists key", initial="valid")
         await reader.publish({"key": "end", "n": 0})
@@ -145,7 +145,7 @@ def test_a_replacing_key_has_one_winner_after_a_crash(live: Lasting) -> None:
         last: dict[str, int] = {}
 
         async def write() -> None:
-            """Let two clients write in turn, each when the other has been told that it is published."""
+            """Publish from two clients alternately, each waiting for the other's acknowledgement."""
             async with connect(urls[0], client_id="one") as one, connect(urls[1], client_id="two") as two:
                 for number in range(1, 1 << 30):
                     key = ("roof", "gate", "28")[number % 3]
@@ -198,7 +198,7 @@ def test_mqtt_and_the_sdk_get_equal_sets_while_copies_are_added_killed_and_remov
 
 @pytest.mark.slow
 def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live: Lasting) -> None:
-    """It leaves one slice of each layer. Both subscribers begin at the connection point that leaves."""
+    """Both subscribers start on the connection point that is removed. The test ends with one slice per layer."""
     broker, fleet, durable, ordinary = live.broker, Fleet(), Dispatcher(), Dispatcher()
 
     async def kill(layer: str) -> None:
@@ -248,7 +248,7 @@ def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live:
 
 
 def test_a_cluster_that_was_killed_comes_back_with_its_view(live: Lasting) -> None:
-    """The last test: it ends the cluster that the others use, and starts the next one."""
+    """This test must run last, because it kills the shared cluster and starts a new one."""
 
     async def kill() -> tuple[int, list[int]]:
         assert (await live.broker.admin.scale(matchers=1, timeout_s=PATIENCE_S))["state"] == "done"

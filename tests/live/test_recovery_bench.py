@@ -1,4 +1,4 @@
-"""The benchmark of recovery, small: a kill of each role happens, and nothing is lost."""
+"""A small run of the recovery benchmark kills each role and loses no messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Layers that grow, shrink and have slices replaced on real Ray clusters, while publishers and subscribers go on."""
+"""Grows and shrinks layers and replaces slices on real Ray clusters under traffic."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from tests.live.traffic import traffic
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
-WAVES = Transitions(wave_groups=256)  # a dozen for two newcomers; by default they are smaller
+WAVES = Transitions(wave_groups=256)  # a dozen waves for two new slices; default waves are smaller
 
 
 async def scale(broker: Broker, **target: Any) -> dict[str, Any]:
-    """Scale and return the operation, which must be done, with the fewest moves."""
+    """Scale, assert that the operation succeeded with the fewest possible moves, and return it."""
     operation = await broker.admin.scale(**target, timeout_s=PATIENCE_S)
     assert operation["state"] == "done", operation["reason"]
     assert operation["groups_moved"] == operation["groups_minimum"]
@@ -39,7 +39,7 @@ async def scale(broker: Broker, **target: Any) -> dict[str, Any]:
 
 
 async def slots(broker: Broker, layer: str) -> list[int]:
-    """Return the slots of a layer, once those that leave have left."""
+    """Return a layer's slots once all departing slices have left."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             members = (await broker.admin.status())["members"]
@@ -149,7 +149,7 @@ def test_a_later_target_takes_over_and_an_abort_leaves_no_trace(live: Lasting) -
 
 
 def is_actor(pid: int, kind: str) -> bool:
-    """Tell whether a process plays an actor of this class."""
+    """Return whether a process runs a Ray actor of this class."""
     try:
         return kind.encode() in Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -157,7 +157,7 @@ def is_actor(pid: int, kind: str) -> bool:
 
 
 def newcomer(known: set[int]) -> int | None:
-    """Return the pid of a role's process that is just being started: a child of our own Ray."""
+    """Return the pid of a slice process under this test's Ray that is not in `known`, if there is one."""
     return next((pid for pid in tree(os.getpid()).keys() - known if is_actor(pid, "RoleActor")), None)
 
 

@@ -1,4 +1,4 @@
-"""The coordinator dies, and another process that has waited for it takes over, on a real Ray cluster under traffic."""
+"""Kills the coordinator on a real Ray cluster under traffic, and checks that its standby takes over."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.live.traffic import traffic
 
 pytestmark = [
     pytest.mark.live,
-    # Ray's own, on import and at its end.
+    # Ray emits these warnings on import and at shutdown.
     pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::ResourceWarning"),
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
@@ -30,7 +30,7 @@ Document = dict[str, Any]
 
 
 async def seen(broker: Broker, holds: Callable[[Document], bool]) -> Document:
-    """Wait until the cluster serves and this is so of its status; return the status."""
+    """Wait until the cluster is serving and its status satisfies `holds`; return the status."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
@@ -47,7 +47,7 @@ def stands_by(status: Document) -> bool:
 
 
 def follows(former: Document) -> Callable[[Document], bool]:
-    """The next life, or a later one, is the coordinator."""
+    """Return a predicate that is true once the coordinator has a newer incarnation than in `former`."""
     return lambda status: bool(status["coordinator"]["incarnation"] > former["coordinator"]["incarnation"])
 
 
@@ -72,7 +72,7 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             assert is_actor(waiting)
             run = read_run_file(config)
 
-            # It dies: the other one is the coordinator, at the same address, and the slices run on.
+            # Kill the coordinator: the standby takes over at the same address, and the slices keep running.
             os.kill(first["coordinator"]["pid"], signal.SIGKILL)
             second = await seen(broker, follows(first))
             assert second["coordinator"]["pid"] == waiting
@@ -81,7 +81,7 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             assert pids(second) == pids(first)
             assert second["metrics_address"] == first["metrics_address"]
 
-            # What Ray starts in its place stands by. A coordinator that is stopped is not replaced; traffic goes on.
+            # The restarted process becomes the standby. A suspended coordinator is not replaced; traffic continues.
             second = await seen(broker, stands_by)
             pid = second["coordinator"]["pid"]
             started = started_at(pid)
@@ -99,20 +99,20 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             again = await seen(broker, lambda status: True)
             assert again["coordinator"] == second["coordinator"]
 
-            # The one that stands by dies: there is another one, and the coordinator stays.
+            # Kill the standby: a new one starts, and the coordinator is unaffected.
             os.kill(second["coordinator"]["standby_pid"], signal.SIGKILL)
             gone = second["coordinator"]["standby_pid"]
             third = await seen(broker, lambda now: now["coordinator"].get("standby_pid", gone) != gone)
             assert third["coordinator"]["pid"] == pid
 
-            # A slice and the coordinator at once.
+            # Kill a slice and the coordinator together.
             matcher = next(row["pid"] for row in third["members"] if row["layer"] == "matcher")
             os.kill(pid, signal.SIGKILL)
             os.kill(matcher, signal.SIGKILL)
             fourth = await seen(broker, lambda now: follows(third)(now) and matcher not in pids(now))
             assert fourth["coordinator"]["pid"] == third["coordinator"]["standby_pid"]
 
-            # Both: Ray starts them anew, and one of them goes on.
+            # Kill both coordinator and standby: Ray restarts them, and one takes over.
             fourth = await seen(broker, stands_by)
             os.kill(fourth["coordinator"]["standby_pid"], signal.SIGKILL)
             os.kill(fourth["coordinator"]["pid"], signal.SIGKILL)

@@ -1,5 +1,6 @@
-"""Two clusters that run as `kittiwake up`, seen from outside. The tests tell one story, in their order: the last ones
-end what the first ones use."""
+"""Black-box tests of two clusters run by `kittiwake up`. The tests must run in order, because the last ones stop the
+clusters.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +31,7 @@ pytestmark = pytest.mark.live
 
 
 def run(work: Any) -> Any:
-    """Run a coroutine, bounded."""
+    """Run a coroutine with a timeout."""
 
     async def bounded() -> Any:
         async with asyncio.timeout(2 * PATIENCE_S):
@@ -40,7 +41,7 @@ def run(work: Any) -> Any:
 
 
 def asked(up: Up) -> dict[str, Any]:
-    """Return the status without a command of its own, to look often; {} while nobody answers."""
+    """Return the cluster status without starting a subprocess, or {} if the coordinator does not answer."""
     try:
         return asyncio.run(read_status(load_config(up.config_path)))
     except KittiwakeError:
@@ -48,7 +49,7 @@ def asked(up: Up) -> dict[str, Any]:
 
 
 async def round_trip(endpoint: str, name: str, number: int) -> list[dict[str, Any]]:
-    """Publish to a subscriber of one's own; return all that it got until then."""
+    """Publish to the client's own subscription, and return everything it received up to that publication."""
     async with connect(endpoint, client_id=name) as client:
         subscription = await client.subscribe("exists trip")
         await client.publish({"trip": number, "by": name})
@@ -146,7 +147,7 @@ asyncio.run(main())
 
 @contextlib.contextmanager
 def sleeper(up: Up, said: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a client that tells in a file when it is in, and when it is back."""
+    """Run a client subprocess that logs to the file `said` when it connects and reconnects."""
     with said.open("wb") as out:
         client = subprocess.Popen([sys.executable, "-c", textwrap.dedent(SLEEPER), up.endpoints[0]], stdout=out)
     try:
@@ -156,12 +157,12 @@ def sleeper(up: Up, said: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def sessions(up: Up) -> int:
-    """Return how many clients the cluster counts; -1 while nobody answers."""
+    """Return the cluster's session count, or -1 if the coordinator does not answer."""
     return int(asked(up).get("sessions", -1))
 
 
 def test_a_client_that_stands_still_is_dropped_and_comes_back(small: Up, tmp_path: Path) -> None:
-    """SIGSTOP leaves its socket open; three silent heartbeats end it at the broker."""
+    """SIGSTOP leaves the client's socket open, so the broker closes it after three missed heartbeats."""
     said = tmp_path / "out"
     with sleeper(small, said) as client:
         wait_for(lambda: said.read_text() == "in\n", "the client does not log in")
@@ -195,12 +196,12 @@ def test_a_role_that_is_killed_is_brought_back_and_told_of(small: Up) -> None:
     assert victim not in [row["pid"] for row in document["members"]]
     wait_for(lambda: "kittiwake: recovered matcher 0 in" in small.stderr, "`up` says nothing of it")
     assert small.stdout.splitlines() == small.endpoints
-    said = small.stderr.partition("\noutput:\n  path: output\n")[2].splitlines()  # since it is up
+    said = small.stderr.partition("\noutput:\n  path: output\n")[2].splitlines()  # the lines after startup
     assert [line.partition(" 0")[0] for line in said] == ["kittiwake: lost matcher", "kittiwake: recovered matcher"]
 
 
 def coordinator(up: Up) -> dict[str, Any]:
-    """Return what the status says of it; nothing while none answers."""
+    """Return the coordinator's section of the status, or {} if it does not answer."""
     return dict(asked(up).get("coordinator", {}))
 
 

@@ -1,4 +1,4 @@
-"""The map in a real Chromium against real clusters: the oracle while the cluster scales, a killed page, the demo.
+"""Tests the map in Chromium against real clusters: correctness during scaling, a killed web server, the demo.
 
 KITTIWAKE_CHANGES=100 pytest -s tests/live/test_web.py      the full size, with the results in docs/benchmarks.md
 """

@@ -1,4 +1,4 @@
-"""A matcher's answers against a plain model: the columns for each exit point, whatever the batch and its hits."""
+"""Compares the result columns that a matcher sends each exit point with a simple model, on random batches."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def packed(kind: str, numbers: Sequence[int]) -> bytes:
 def modelled(
     pieces: list[bytes], refused: set[int], rows: list[Row], chosen: list[int], bits: int, send_all: bool
 ) -> tuple[int, Columns]:
-    """Return what `answer` promises. rows: (publication, client, subscription), sorted; chosen: publications."""
+    """Return the expected result of `answer`. `rows` holds sorted (publication, client, subscription) hits."""
     matched, notifications, clients, matches, numbers, payload = [], [], [], [], [], []
     with_hits = 0
     for place, publication in enumerate(chosen):
@@ -125,7 +125,7 @@ def test_an_answer_is_what_the_model_says(seed: int) -> None:
 
 
 class Bench:
-    """A matcher, and beside it the subscriptions that it should answer for."""
+    """A matcher and a model of the subscriptions that it owns."""
 
     def __init__(self, rng: random.Random, output_all: bool) -> None:
         self._rng = rng
@@ -149,7 +149,7 @@ class Bench:
         self.machine.handle(Received(ACCESS, ApplyChanges(1, 0, changes)))
 
     def lose_half(self) -> None:
-        """Let another matcher own half of the groups, before anything of them is swept out."""
+        """Reassign half the key groups to another matcher, without yet purging their subscriptions."""
         after = self.view = view(2, access_points=(4,), exit_points=(0, 2, 3), matchers=(0, 1))
         self.machine.handle(Received(COORDINATOR_PEER, Recover(2, list(after.members), after.owners, [])))
         for subscription in self._mine:
@@ -157,7 +157,7 @@ class Bench:
                 self.scan.remove(subscription)
 
     def batch(self) -> tuple[Batch, list[bytes], list[tuple[int, int, int]]]:
-        """Return a batch, its publications, and of each run the exit point and where it begins and ends."""
+        """Return a random batch, its publications, and (exit point, start, end) for each run."""
         rng = self._rng
         exit_points = rng.choice(([0], [2, 3], [3, 0, 2]))
         upcoming = {slot: rng.randrange(1, 100) for slot in exit_points}

@@ -1,4 +1,4 @@
-"""Assignments of key groups: even, with no more moved than must be, whatever the history."""
+"""After any history of scaling, key groups are assigned evenly and with the fewest possible moves."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_any_history_stays_even_and_moves_the_fewest(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_any_assignment_is_made_even_with_the_fewest_moves(seed: int) -> None:
-    """Not only those that came of even ones: waves that were given up leave uneven ones behind."""
+    """Aborted migrations leave uneven assignments, so rebalancing must handle those too."""
     rng = random.Random(seed)
     weights = [rng.random() ** 3 for _ in range(8)]
     owners = column(rng.choices(range(8), weights, k=KEY_GROUPS))
@@ -55,7 +55,7 @@ def test_any_assignment_is_made_even_with_the_fewest_moves(seed: int) -> None:
 def test_fewest_moves_is_the_minimum_over_all_even_assignments(
     monkeypatch: pytest.MonkeyPatch, groups: int, slots: int
 ) -> None:
-    """By trying them all, where there are few groups."""
+    """Compare with an exhaustive search, using few key groups."""
     monkeypatch.setattr(assignment, "KEY_GROUPS", groups)
     rng = random.Random(groups * slots)
     for _ in range(25):

@@ -1,4 +1,4 @@
-"""A lane delivers each message once and in order, whatever the network loses, doubles, reorders or cuts."""
+"""A lane delivers each message once and in order despite loss, duplication, reordering and disconnects."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HEADER = struct.Struct("<BQ")
 
 
 def bodies(lane: Lane) -> list[bytes]:
-    """Return what the lane wants written, as frame bodies."""
+    """Return the bodies of the frames that the lane has ready to send."""
     reader = FrameReader(1 << 20)
     out = reader.feed(b"".join(lane.poll()))
     assert not reader.pending, "half a frame"
@@ -23,7 +23,7 @@ def bodies(lane: Lane) -> list[bytes]:
 
 
 class Network:
-    """Two ends and what is between them. faults: the share of frames lost, doubled, put before others."""
+    """Both ends of a lane over a faulty network. `faults` is the fraction of frames lost, duplicated or reordered."""
 
     def __init__(self, rng: random.Random, faults: float, resend_ms: int | None, window: tuple[int, int]) -> None:
         self.rng = rng
@@ -61,7 +61,7 @@ class Network:
                 self.got[end].append(message)
 
     def cut(self) -> None:
-        """The connection goes; what flies is lost. A new one begins with what each end has taken."""
+        """Drop the connection and all frames in flight. A new connection resumes from what each end received."""
         for end in self.ends:
             end.disconnect()
         self.flying = [[], []]
@@ -89,7 +89,7 @@ class Network:
             assert flight <= 1 or sum(map(len, flying)) <= self.window[1]
 
     def settle(self) -> None:
-        """Nothing is lost any more: everything arrives, and nothing is kept."""
+        """Stop injecting faults, and run until all messages are delivered and the send buffers are empty."""
         self.faults = 0
         if not self.ends[0].connected:
             self.connect()
@@ -137,7 +137,7 @@ def test_each_message_once_and_in_order_over_a_bad_network(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_reconnects_alone_need_no_resend_timer(seed: int) -> None:
-    """As on TCP: within a connection nothing is lost, at its end everything that flies may be."""
+    """As with TCP, frames are lost only when the connection breaks."""
     rng = random.Random(1000 + seed)
     network = Network(rng, 0.0, None, rng.choice(((2, 50), (16, 400), (4096, 1 << 20))))
     for _ in range(500):
@@ -251,7 +251,7 @@ def test_a_peer_that_has_taken_more_than_was_sent_is_refused() -> None:
 
 
 def test_a_peer_that_has_lost_what_it_acknowledged_is_refused() -> None:
-    """It is not the incarnation that the lane was made for; waiting for it would wait for ever."""
+    """Such a peer must be a different incarnation, so the lane would wait for it forever."""
     one, other = pair()
     one.send(b"m")
     other.receive(bodies(one)[0])

@@ -1,4 +1,4 @@
-"""decode(encode(m)) = m; whatever bytes come, CodecError and nothing else; a stream may be cut anywhere."""
+"""Codec properties: messages round-trip, bad input raises only CodecError, and streams can be split anywhere."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_every_kind_has_a_tag_of_its_own() -> None:
 
 
 def expect_frame_or_codec_error(decode: Any, body: bytes) -> bool:
-    """Return whether it decodes; whatever else than CodecError is raised fails the test by itself."""
+    """Return whether the body decodes. Any exception other than CodecError fails the test."""
     try:
         decode(body)
     except CodecError:
@@ -151,12 +151,12 @@ def test_random_bytes_raise_the_codecs_error_and_nothing_else() -> None:
         b"\xdd\xff\xff\xff\xff",  # an array of four billion
         b"\xdd\xff\xff\xff\xff\x02",
         b"\xc6\xff\xff\xff\xff",  # four gigabytes of bytes
-        b"\x95\x02\x01\x01\xc4\xff",  # bytes that are not there
+        b"\x95\x02\x01\x01\xc4\xff",  # a truncated byte string
         b"\x94\x05\x01",
-        b"\x92\xa1x\x01",  # a tag that is no number
+        b"\x92\xa1x\x01",  # a non-numeric tag
         b"\x92\xcc\xfa\x01",  # an unknown tag
-        msgpack.packb([1, 1, "x", 1.5, 1]),  # a float where a number is due
-        msgpack.packb([1, 1, b"x", 1, 1]),  # bytes where text is due
+        msgpack.packb([1, 1, "x", 1.5, 1]),  # a float instead of an integer
+        msgpack.packb([1, 1, b"x", 1, 1]),  # bytes instead of text
         b"\x95\x01\x01\xa2\xff\xfe\x01\x01",  # text that is not UTF-8
         msgpack.packb([5, [[[]]]]),
     ],

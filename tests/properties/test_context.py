@@ -25,7 +25,7 @@ FIRST_VALUE = {tree.Comparison: 2, tree.Range: 1, tree.StringMatch: 2, tree.With
 
 
 def with_names(node, rng, context):
-    """Return a template made of a tree, and the tree that it stands for. Most of its names are put into the context."""
+    """Turn a filter tree into a template, and return it with the equivalent tree. Most names go into `context`."""
 
     def named(value):
         name = f"v{rng.getrandbits(40)}"

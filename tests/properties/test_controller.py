@@ -1,7 +1,7 @@
 """The autoscaler stays within its limits, never shrinks on missing signals, and takes one step at a time.
 
-Random policies meet random signals: any size, any load, values missing at random, transitions that others begin, that
-fail or take long, clocks that jump.
+Random policies run against random sizes and loads, with missing values, clock jumps, and transitions that fail, are
+slow or are started by an operator.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def a_slice(random: Random, layer: str, slot: int, load: float, lost: float, par
 
 
 class World:
-    """A cluster that does what it is asked for, sooner or later or not at all."""
+    """A mock cluster that carries out scaling requests after a random delay, or not at all."""
 
     def __init__(self, random: Random, policy: ScalingPolicy) -> None:
         self.random = random
@@ -124,17 +124,17 @@ class World:
         self.left = 0
         self.load = 0.6
         self.calm = False
-        """Nothing is lost and nothing late."""
+        """If true, signals are complete and latency is within the objective."""
         self.lost = random.choice([0.0, 0.0, 0.1, 1.0])
         self.cores = random.choice([None, None, 4.0, 64.0])
 
     def resize(self, shape: dict[str, int]) -> None:
-        """Take these sizes; without a number of partitions, each matcher is one."""
+        """Apply the sizes. The number of partitions defaults to the number of matchers."""
         self.sizes.update({layer: size for layer, size in shape.items() if layer in LAYERS})
         self.partitions = shape.get(PARTITIONS, shape.get("matcher", self.partitions))
 
     def nodes(self) -> tuple[NodeSignals, ...]:
-        """Some or none, full or not, and those of which nothing is known."""
+        """Return random node signals, which may be absent or incomplete."""
         random = self.random
         if self.cores is None or random.random() < self.lost:
             return ()
@@ -153,7 +153,7 @@ class World:
         if not self.calm and random.random() < 0.02:
             self.lost = random.choice([0.0, 0.1, 1.0])
         if random.random() < 0.04:
-            self.load = random.choice([0.05, 0.3, 0.6, 0.95, 1.5])  # with the last one slices are overloaded
+            self.load = random.choice([0.05, 0.3, 0.6, 0.95, 1.5])  # 1.5 overloads the slices
         load = self.load
         counts = [0] * BUCKETS
         counts[0 if self.calm else random.randrange(BUCKETS)] = 100
@@ -177,7 +177,7 @@ class World:
 
 
 def grows_as_it_may(controller: Controller, policy: ScalingPolicy, layer: str, target: int) -> None:
-    """A layer whose last growth was in vain grows for what is no load alone, and connection points for load by one."""
+    """Assert that load does not grow a layer whose last growth did not help, and adds only one connection point."""
     assert controller.last is not None
     (decision,) = [each for each in controller.last.layers if each.layer == layer]
     one = policy.layers.of(layer)
@@ -226,7 +226,7 @@ def test_limits_missing_signals_and_one_step_at_a_time(seed: int) -> None:
                     grows_as_it_may(controller, policy, layer, target)
                 moved += abs(target - size)
             if moved > policy.guards.disruption_budget.max_replicas_moving:
-                # One step of the grid cannot be divided, and is allowed as the only change.
+                # A grid step is indivisible, so it is allowed if it is the only change.
                 present, after = Grid(world.partitions, signals.sizes["matcher"] // world.partitions), request.grid
                 assert list(request.sizes) == ["matcher"]
                 assert moved <= max(*msgspec.structs.astuple(present), *msgspec.structs.astuple(after))
@@ -245,15 +245,15 @@ def test_limits_missing_signals_and_one_step_at_a_time(seed: int) -> None:
                 else:
                     controller.ended("aborted", "a process did not start")
                 world.pending = {}
-        elif random.random() < 0.01:  # an operator
+        elif random.random() < 0.01:  # an operator scales manually
             layer = random.choice(LAYERS)
             world.resize({layer: random.randint(1, 9)})
-        elif random.random() < 0.005:  # the coordinator's process starts anew
+        elif random.random() < 0.005:  # the coordinator restarts
             controller = made(msgspec.json.decode(msgspec.json.encode(controller.memory()), type=Memory))
 
 
 def test_the_runs_above_do_scale_both_ways() -> None:
-    """What never asks for anything would pass them all."""
+    """Guard against a vacuous pass: an autoscaler that never scales would satisfy the other tests."""
     grown = shrunk = 0
     for seed in range(10):
         random = Random(seed)
@@ -277,7 +277,7 @@ STEADY = {"type": "utilization", "target": 0.6, "min": 0.4, "max": 0.8}
 
 
 def test_noise_about_a_steady_load_changes_nothing() -> None:
-    """A day of noisy load within the band: not one change. Outside of it: one, and no way back."""
+    """A day of noisy load inside the tolerance band causes no change. Outside it, there is one, never reversed."""
     random = Random(7)
     policy = msgspec.convert(
         {

@@ -1,12 +1,12 @@
-"""The coordinator under targets, failures and its own crashes in any order: it agrees with itself, and comes to rest.
+"""The coordinator stays consistent and converges under any order of scaling requests, failures and its own crashes.
 
-The roles here have no more than the membership part of a view change, and check that what they are told makes sense:
-no view is begun within another, given up after its decision, or retired before it, and a recovery is resumed only when
-all have done their part. Any process may fail at any time, told or untold, and lanes be cut for so long that a role is
-held for dead. The coordinator may crash between any two events.
+Mock slices implement only the membership part of a view change. They assert that view changes never overlap, abort
+after the decision or retire before it, and that traffic resumes only after every slice has recovered. Any process may
+fail, with or without notification, and lanes may be cut until a slice is declared dead. The coordinator may crash
+between any two events.
 
-The users change meanwhile: no connection point lets clients in without the newest version, and when the coordinator
-says that a version holds everywhere, it does.
+The user list changes meanwhile. No connection point may admit clients without the newest version, and a version that
+the coordinator reports as applied everywhere must be so.
 """
 
 from __future__ import annotations
@@ -91,9 +91,9 @@ CONFIG = Config(
 
 @dataclass
 class Process:
-    """A role. inbox: what the coordinator has sent, in order; stubborn: its clients do not move of themselves.
+    """A mock slice. `inbox` holds the coordinator's messages. If `stubborn`, its clients do not move voluntarily.
 
-    users: the version that it has; serves: it lets clients in.
+    `users` is its version of the user list, and `serves` is whether it admits clients.
     """
 
     peer: Peer
@@ -196,7 +196,7 @@ class Process:
         return -1 if self.after is None else self.after.epoch
 
     def marked(self, access_point: int, epoch: int) -> None:
-        """A Mark comes by another way; with the last one a matcher is ready."""
+        """Receive an access point's Mark. A matcher is ready once it has all of them."""
         if self.peer.layer == MATCHER and self.view is not None and self._next_epoch() == epoch:
             self.marks.add(access_point)
             if self.marks >= set(self.view.access_points) and "ready" not in self.inbox:
@@ -204,7 +204,7 @@ class Process:
 
 
 class World:
-    """A coordinator, its disk and its processes."""
+    """A real coordinator with a simulated disk and mock slices."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -215,8 +215,8 @@ class World:
         self.healed = False
         self.highest = 0
         self.started_ms = 0
-        self.late_ms = 0  # the last Tick came so late
-        self.documents = 0  # how many versions of the users there were
+        self.late_ms = 0  # delay of the last Tick
+        self.documents = 0  # number of user list versions so far
         self.machine = Coordinator(CONFIG)
         self.perform(self.machine.start())
 
@@ -271,7 +271,7 @@ class World:
         return answer
 
     def owes(self, process: Process) -> bool:
-        """Tell whether the process may not be ended: it is of a view that is or was decided, alive, and heard."""
+        """Return whether the process must not be stopped: it is alive, reachable and a member of a committed view."""
         assert self.memory is not None
         memory = decode_state(self.memory)
         members: list[Any] = [] if memory.view is None else memory.view.members
@@ -279,7 +279,7 @@ class World:
         return (process.peer, process.incarnation) in known and not process.left and not process.cut
 
     def check_recovery(self, message: Recover | Resume) -> None:
-        """Its view is on disk before it is told; it is over when everybody who lives has done his part."""
+        """Assert that a recovery's view is persisted before it is sent, and that Resume waits for all live slices."""
         assert self.memory is not None
         view = decode_state(self.memory).view
         assert view is not None
@@ -291,7 +291,7 @@ class World:
                     assert (process.view.epoch, process.rebuilt) == (message.epoch, message.epoch), f"{process.peer}"
 
     def check_users(self, peer: Peer, message: Users | Serve) -> None:
-        """They are on disk before they are told; who lets clients in has the newest ones, or gets them before."""
+        """Assert that the user list is persisted before it is sent, and that Serve follows the newest version."""
         assert self.memory is not None
         users = decode_state(self.memory).users
         assert users is not None
@@ -303,7 +303,7 @@ class World:
             assert max([process.users, *sent]) == users.version, f"{peer} lets clients in without the users"
 
     def hand_users(self) -> None:
-        """Change the users, or only ask where they hold."""
+        """Submit a new user list, or resubmit the current one to query where it is applied."""
         self.documents += self.rng.random() < 0.7
         document = base64.b64encode(b"%d" % self.documents).decode()
         answer = self.feed(
@@ -323,7 +323,7 @@ class World:
         return all(alive.get(one.peer) == one.incarnation for one in members)
 
     def crash(self) -> None:
-        """The coordinator dies and comes again; what was on its lanes is lost."""
+        """Crash and restart the coordinator, losing the messages on its lanes."""
         if self.memory is None or decode_state(self.memory).view is None:
             return
         history = [decode_operation(self.entries[number]) for number in sorted(self.entries)]
@@ -336,7 +336,7 @@ class World:
         self.perform(self.machine.start())
 
     def work(self) -> bool:
-        """Let one process take one message; tell whether there was one."""
+        """Let one process handle one message, and return whether any was pending."""
         able = [one for one in self.processes.values() if one.inbox and not one.cut]
         if not able:
             return False
@@ -357,7 +357,7 @@ class World:
         self.feed(Tick(self.now_ms))
 
     def disturb(self) -> None:
-        """Do one of the things that may happen."""
+        """Inject one random event or fault."""
         rng = self.rng
         kind = rng.choice(
             ["scale", "scale", "scale", "abort", "lane", "lane", "spawn", "death", "crash", "crash", "wait", "users"]
@@ -394,7 +394,7 @@ class World:
             self.tick(rng.choice([50, 200, 1_000]))
 
     def mend(self) -> None:
-        """From here on nothing fails."""
+        """Heal all faults and inject no more."""
         self.healed = True
         for process in self.processes.values():
             if process.cut:
@@ -402,7 +402,7 @@ class World:
                 self.feed(LaneUp(process.peer))
 
     def rest(self) -> None:
-        """Go on until nothing happens any more."""
+        """Run until the system is idle."""
         quiet_ms = 0
         for _ in range(20_000):
             if self.work():
@@ -416,7 +416,7 @@ class World:
         raise AssertionError("it does not come to rest")
 
     def check(self) -> None:
-        """What must hold at rest."""
+        """Assert the invariants of the idle system."""
         machine = self.machine
         assert machine.state is State.SERVING
         assert machine._shared.transition is None
@@ -473,7 +473,7 @@ def test_whatever_happens_it_comes_to_rest_with_one_view(first: int) -> None:
                 and world.machine.state is State.SERVING
                 and (transition is None or transition.phase is TransitionPhase.ABORTING)
             ):
-                # What has been begun may still be given up; this one has nothing to do with it.
+                # An earlier operation may still abort, but that must not affect this request.
                 last = world.feed(
                     Received(Peer(OPERATOR, 0), OperatorRequest("scale", b'{"exit_points":2,"matchers":2}'))
                 )
@@ -481,7 +481,7 @@ def test_whatever_happens_it_comes_to_rest_with_one_view(first: int) -> None:
             world.check()
             if last is not None and not last.error:
                 assert decode_operation(world.entries[max(world.entries)]).state == "done"
-            # Whatever it has been through, it can still be scaled.
+            # After any sequence of faults, the cluster can still be scaled.
             world.feed(Received(Peer(OPERATOR, 0), OperatorRequest("scale", b'{"matchers":3,"access_points":2}')))
             world.rest()
             world.check()

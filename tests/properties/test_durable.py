@@ -1,8 +1,8 @@
-"""A durable session against a model: random pushes, acknowledgements, refusals, reconnects, slow disks and crashes.
+"""Checks a durable session against a model under random pushes, acks, rejections, reconnects, slow disks and crashes.
 
-nothing stored is lost      what was on disk and not settled is delivered again, in order
-no double without a flag    a position that a client has seen before comes flagged
-doubles are few             after a crash at most a window of flagged ones
+no loss                 stored, unsettled notifications are redelivered in order
+flagged duplicates      a position that the client has already seen has the redelivery flag
+bounded duplicates      a crash causes at most one window of redeliveries
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ BIG = Durable(queue_messages=100_000)
 
 
 def chunk(first: int, count: int, numbers: tuple[int, ...] = (0,)) -> Chunk:
-    """Return notifications whose payload says which they are."""
+    """Return a chunk of notifications whose payloads are numbered from `first`."""
     payloads = [msgpack.packb({"n": first + place}) for place in range(count)]
     return Chunk(
         [("p", 3, 7)],
@@ -42,7 +42,7 @@ def chunk(first: int, count: int, numbers: tuple[int, ...] = (0,)) -> Chunk:
 
 
 class Home:
-    """A session, its journal and its disk; `client` is what the client knows."""
+    """A durable session with its journal and disk. `client` holds the client's state."""
 
     def __init__(self, config: Durable = BIG, flow: Flow | None = None, policy: str = "block") -> None:
         self.config = config
@@ -86,7 +86,7 @@ class Home:
         self.sync()
 
     def take(self) -> list[tuple[int, bool]]:
-        """Return (position, flagged) of what is sent."""
+        """Return (position, redelivery flag) for each notification that the session sends."""
         return [
             (position, bool(again))
             for portion in self.session.take()
@@ -344,7 +344,7 @@ def test_what_a_closed_subscription_has_underway_does_not_come_again() -> None:
 
 @pytest.mark.parametrize("settled", [[3], [2, 4], [2, 3, 4], [4], [1, 3, 4], [1, 2, 3, 4]])
 def test_after_a_crash_a_client_says_again_what_it_was_done_with(settled: list[int]) -> None:
-    """All up to the first gap, and what is above it one by one."""
+    """The client acknowledges cumulatively up to the first gap, and individually above it."""
     home = Home()
     home.attach()
     home.session.push(chunk(1, 4))
@@ -407,14 +407,14 @@ def test_nothing_new_comes_behind_too_many_gaps() -> None:
 
 
 class Program:
-    """What a client knows for as long as its program runs: the positions that it has had, and is done with."""
+    """A client's in-memory state: the positions that it has received and those that it has processed."""
 
     def __init__(self) -> None:
         self.had: set[int] = set()
         self.done: set[int] = set()
 
     def report(self, session: DurableSession) -> None:
-        """A connection has begun, and what was said on the last one may be lost: say all of it again."""
+        """Resend all acknowledgements after a reconnect, since earlier ones may have been lost."""
         upto = min((one for one in self.had if one not in self.done), default=max(self.had, default=0) + 1) - 1
         assert session.consume(upto), f"{upto} was never sent"
         above = sorted(one for one in self.done if one > upto)
@@ -428,9 +428,9 @@ def test_random_operations_and_crashes(seed: int) -> None:
     home = Home(Durable(max_deliver=1000))
     home.session.save_subscription(1, HeldSubscription("b", "block", b""))
     home.sync()
-    pushed = 0  # positions given
+    pushed = 0  # positions assigned so far
     promises = [0]
-    told: set[int] = set()  # acknowledged by the client, as the session knows
+    told: set[int] = set()  # client acknowledgements that reached the session
     seen: set[int] = set()
     underway: list[int] = []
     refused: set[int] = set()
@@ -484,7 +484,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             session.retry_due(rng.choice([0, 60_000]))
             note(home.take())
         elif operation < 0.7 and underway:
-            # A client does not report what it wants again.
+            # A client does not acknowledge notifications that it wants redelivered.
             position = min([rng.choice(underway), *(one - 1 for one in refused)])
             upto = [one for one in underway if one <= position]
             assert session.consume(position)
@@ -501,12 +501,12 @@ def test_random_operations_and_crashes(seed: int) -> None:
             refused.update(chosen)
             underway = [one for one in underway if one not in chosen]
         elif 0.8 < operation < 0.83 and connected and not closed:
-            closed = not alone.isdisjoint(underway) or rng.random() < 0.1  # what is underway is the hard part
+            closed = not alone.isdisjoint(underway) or rng.random() < 0.1  # prefer closing with notifications in flight
             if not closed:
                 continue
             close()
-            program.done |= alone & program.had  # it passes over what it has of these
-            unwanted |= alone - set(underway)  # these may be acknowledged yet, and do not come again
+            program.done |= alone & program.had  # the client skips those it has already received
+            unwanted |= alone - set(underway)  # those in flight may still be acknowledged
         elif operation < 0.93:
             if connected:
                 session.detach(0)
@@ -529,7 +529,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             assert len(lost) <= window, f"{len(lost)} acknowledged ones come again"
             told -= lost
             connected = False
-            # What was not promised may be gone; its numbers are given again, to whatever comes.
+            # Unconfirmed notifications may be lost in the crash, and their positions are reused.
             pushed = home.session._queue.next - 1
             assert pushed >= max(promises), "what was promised is lost"
             seen &= set(range(1, pushed + 1))
@@ -537,7 +537,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
             alone &= set(range(1, pushed + 1))
             unwanted &= alone
             if closed:
-                close()  # its client asks again, as it has no answer
+                close()  # the client retries its unanswered request
                 unwanted |= alone
         home.session.check()
     if connected:

@@ -1,7 +1,7 @@
-"""Subscriptions of a durable session that nobody reads: what they match is kept apart, and comes when asked for.
+"""A durable session sets aside the notifications of unread subscriptions, and delivers them on request.
 
-A model follows random pushes, acknowledgements, settings aside, reconnects and crashes: each subscription gets what it
-matched once, in order, but for what comes again flagged.
+A model tracks random pushes, acknowledgements, set-asides, reconnects and crashes. Each subscription must receive its
+matches once and in order, except for flagged redeliveries.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def home_with(config: Durable = BIG, flow: Flow | None = None) -> Home:
 
 
 def taken(home: Home) -> list[tuple[int, int, tuple[int, ...], bool]]:
-    """Return what is sent: position, what the payload says, subscriptions, flagged."""
+    """Return (position, payload number, subscriptions, redelivery flag) for each notification sent."""
     home.sync()
     out = []
     for portion in home.session.take():
@@ -134,7 +134,7 @@ def test_each_subscription_gets_its_own_once_and_in_order(seed: int) -> None:
     unread: set[int] = set()
 
     def read() -> None:
-        """Take what comes, and acknowledge it, but for what lies unread."""
+        """Receive and acknowledge notifications, except those of unread subscriptions."""
         lying = []
         for position, n, numbers, again in taken(home):
             if unread.intersection(numbers):

@@ -1,19 +1,17 @@
-"""Durable sessions among all the real machines, in random order: lanes, sockets and disks at their own speed,
-connections that are lost, programs that die, crashes of any role, also of the session's home; connection points come
-and go, so that sessions change their home, and targets are taken back.
+"""Simulates durable sessions on the real state machines, with random scheduling of lanes, sockets and disks.
 
-    no loss     what was acknowledged to its publisher, and published after the subscription was confirmed, comes
-    order       per publisher, what comes for the first time comes in order
-    doubles     a notification that this program or an earlier one was handed comes again only with the flag; after
-                what it has acknowledged, at most a window for each crash of the home
-    home        each session lives at one connection point in the end, and nothing is left of it elsewhere
-    memory      what a session that has moved remembers of publishers is gone in the end, on disk too; and what is
-                published after that, with more crashes, comes as before
-    valid       a subscription that is opened later with what is valid gets all of it that was acknowledged by then, and
-                before what is live
+Connections drop, clients and slices crash, and scaling moves sessions between connection points or is cancelled.
 
-Clients are the SDK's pure half. `test_a_queue_out_of_order_is_noticed` and its neighbours break the machines, to see
-that this sees it. `python -m tests.properties.test_durable_world --seeds 2000 --first 10000` runs further seeds.
+no loss     every acknowledged publication sent after the subscription was confirmed is delivered
+order       first deliveries follow each publisher's order
+duplicates  redeliveries are flagged; each crash of the session's host repeats at most a window of acknowledged ones
+one host    each session ends up on one connection point, with no state left elsewhere
+cleanup     a moved session's per-publisher marks expire, also on disk, and later deliveries stay correct
+valid       a late subscription gets all valid publications acknowledged by then, before any live ones
+
+Clients use the SDK's protocol state machine. `test_a_queue_out_of_order_is_noticed` and similar tests inject bugs to
+show that the checks catch them. For more seeds, run `python -m tests.properties.test_durable_world --seeds 2000 --first
+10000`.
 """
 
 from __future__ import annotations
@@ -72,7 +70,7 @@ WINDOW = 4
 
 @dataclass(eq=False)
 class Wire:
-    """A socket: frames on their way up and down; None at the end of `down` is its close."""
+    """A simulated socket with frames in flight in both directions. None in `down` marks its close."""
 
     number: int
     peer: Peer
@@ -82,7 +80,7 @@ class Wire:
 
 
 class Someone:
-    """A client over its connections; `protocol` is another one after its program has died."""
+    """A simulated client that reconnects. `protocol` is replaced when the client crashes."""
 
     def __init__(self, world: World, name: str, durable: Durable | None) -> None:
         self.world = world
@@ -116,7 +114,7 @@ class Someone:
             self.wire.up += frames
 
     def lose(self) -> None:
-        """The connection is lost, as the client sees it."""
+        """Drop the connection on the client's side."""
         if self.wire is not None:
             wire, self.wire = self.wire, None
             self.protocol.connection_lost()
@@ -140,12 +138,11 @@ class Someone:
 
 
 class Subscriber(Someone):
-    """Its program notes what it is handed, and dies now and then.
+    """A simulated subscriber that records its notifications and crashes at random.
 
-    valid: whose publications are valid for ever; then it subscribes late, and is to get these too.
-
-    confirmed: how many publications of each publisher had been offered when the subscription was confirmed.
-    handed: what came, as (publisher, n). acknowledged: of these, what the program was done with.
+    valid: a publisher whose publications never expire. If set, the client subscribes late and expects those too.
+    confirmed: each publisher's publication count when the subscription was confirmed.
+    handed: the (publisher, n) pairs received. acknowledged: those that the client finished processing.
     """
 
     def __init__(self, world: World, name: str, text: str, least: int, valid: str = "") -> None:
@@ -161,7 +158,7 @@ class Subscriber(Someone):
         self.doubles = 0
         self.forgiven = 0
         self.given = 0
-        self.settled = 0  # of those that are valid, when the subscription was asked for
+        self.settled = 0  # valid publications acknowledged before subscribing
         if not valid:
             self.subscribe()
 
@@ -183,11 +180,11 @@ class Subscriber(Someone):
             self.confirmed = Counter(self.world.offered)
 
     def take_up(self) -> None:
-        """Go on with what an earlier program has left."""
+        """Resume the subscriptions left by the previous client process."""
         self.protocol.take_up(sorted(self.protocol.left_behind), self.inbox)
 
     def die(self) -> None:
-        """The program dies; what it was handed and not done with it does not know any more."""
+        """Crash the client, which loses its unprocessed notifications."""
         self.lose()
         self.protocol = self.begin()
         self.forgiven += WINDOW
@@ -195,7 +192,7 @@ class Subscriber(Someone):
             self.subscribe()
 
     def work(self) -> None:
-        """Take one notification, and be done with it, as a rule."""
+        """Receive one notification, and usually acknowledge it."""
         if not self.inbox.queue:
             return
         one = self.inbox.queue.popleft()
@@ -217,7 +214,7 @@ class Subscriber(Someone):
 
 
 class Publisher(Someone):
-    """Publishes n = 1, 2, ..., valid for ever or not at all."""
+    """Publishes n = 1, 2, ..., either with unlimited validity or with none."""
 
     def __init__(self, world: World, name: str, valid_for_ms: int = 0) -> None:
         super().__init__(world, name, None)
@@ -233,7 +230,7 @@ class Publisher(Someone):
 
 
 class World:
-    """All of it. `run` plays a seed."""
+    """The simulated cluster, network and clients. `run` executes one seed."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -245,13 +242,13 @@ class World:
         )
         self.offered: Counter[str] = Counter()
         self.connections = 0
-        self.moved = 0  # sessions that have come to a connection point, or were said to
+        self.moved = 0  # sessions reported as moved to a connection point
         self.wires: dict[int, Wire] = {}
         self.now_ms = 1000
-        self.disks = self.rng.choice([0.02, 0.2, 1.0])  # how fast they are
+        self.disks = self.rng.choice([0.02, 0.2, 1.0])  # relative disk speed
         config = Config(layers=layers, timing=TIMING, transitions=TRANSITIONS)
         self.durable = config.durable
-        self.aged = False  # sessions that had moved have forgotten what they were offered elsewhere
+        self.aged = False  # whether the per-publisher marks of moved sessions have expired
         self.assembly = Assembly(config, self._output)
         self.assembly.stopper = self._stop
         self.settle()
@@ -272,7 +269,7 @@ class World:
             wire.down.append(data)
 
     def _stop(self, peer: Peer, incarnation: int) -> None:
-        """A process is ended, and its sockets with it."""
+        """Stop a slice's process and close its sockets."""
         if self.assembly.incarnations.get(peer) == incarnation:
             for wire in self.wires.values():
                 if wire.peer == peer:
@@ -284,7 +281,7 @@ class World:
             self.assembly.feed(wire.peer, ClientClosed(wire.number))
 
     def crash(self, peer: Peer) -> None:
-        """A role dies; its clients' sockets end."""
+        """Crash a slice and close its clients' sockets."""
         self.crashes[peer.layer] += 1
         incarnation = self.assembly.incarnations[peer]
         if peer.layer == CONNECTION_POINT:
@@ -304,7 +301,7 @@ class World:
             self.assembly.feed(peer, Tick(self.now_ms))
 
     def moves(self) -> list[Callable[[], object]]:
-        """Return what may happen next."""
+        """Return the events that can run next."""
         assembly = self.assembly
         found: list[Callable[[], object]] = []
         for lane in assembly.lanes:
@@ -331,7 +328,7 @@ class World:
         self.assembly.see_flushed(sender)
 
     def settle(self) -> None:
-        """Let everything happen that can."""
+        """Run events until none is pending."""
         for _ in range(100_000):
             found = self.moves()
             if not found:
@@ -340,7 +337,7 @@ class World:
         raise AssertionError("it does not come to rest")
 
     def act(self) -> None:
-        """A client, the network or a role does something."""
+        """Perform one random client action or inject one fault."""
         rng = self.rng
         what = rng.random()
         if what < 0.02:
@@ -391,17 +388,17 @@ class World:
         self._check()
 
     def sessions(self) -> list[DurableSession]:
-        """Return all sessions, wherever they live."""
+        """Return the durable sessions of all connection points."""
         points = self.assembly.connection_points()
         return [one for peer in points for one in machine_of(self, peer).parts.resident_sessions._sessions.values()]
 
     def marked(self) -> bool:
-        """Tell whether any of them, or a disk, remembers how far it was offered what each publisher sent."""
+        """Return whether any session still has per-publisher deduplication marks, in memory or on disk."""
         stored = [one.marks for disk in self.assembly.session_disks.values() for one in disk.read().sessions]
         return any(stored) or any(session.marks is not None for session in self.sessions())
 
     def _move(self) -> None:
-        """A connection point where sessions live is to be replaced, or to go."""
+        """Request replacement or removal of a connection point that hosts sessions."""
         homes = [
             peer
             for peer in self.assembly.connection_points()
@@ -414,7 +411,7 @@ class World:
             self.ask(replace=[["connection_point", slot]])
 
     def _age(self) -> None:
-        """Nothing happens for a long time."""
+        """Advance the clock so that the sessions' deduplication marks expire."""
         for _ in range(5):
             if not self.marked():
                 return
@@ -425,7 +422,7 @@ class World:
         raise AssertionError("marks are kept for ever")
 
     def _go_on(self) -> None:
-        """More is published, clients come again, roles die."""
+        """Continue with more publications, reconnects and crashes."""
         for _ in range(200):
             what = self.rng.random()
             if what < 0.2:
@@ -441,7 +438,7 @@ class World:
                 self.rng.choice(found)()
 
     def scale(self) -> None:
-        """An operator wants something."""
+        """Issue a random operator request."""
         rng = self.rng
         if rng.random() < 0.2:
             self.assembly.request(OperatorRequest("abort", b"{}"))
@@ -455,7 +452,7 @@ class World:
         self.assembly.request(OperatorRequest("scale", msgspec.json.encode(wanted)))
 
     def giving(self) -> Peer | None:
-        """Return a connection point in the midst of giving a session what is valid."""
+        """Return a connection point that is currently sending valid publications to a session."""
         for peer in self.assembly.connection_points():
             for session in machine_of(self, peer).parts.resident_sessions._sessions.values():
                 if any(initial.upto is not None for initial in session.serving.values()):
@@ -547,7 +544,7 @@ def test_the_histories_have_what_they_are_about() -> None:
 
 
 def caught() -> bool:
-    """Tell whether one of the seeds fails."""
+    """Return whether any seed fails."""
     for seed in range(SEEDS):
         try:
             World(seed).run()
@@ -570,7 +567,7 @@ def test_a_queue_out_of_order_is_noticed() -> None:
 
 def test_promising_what_is_not_on_disk_is_noticed() -> None:
     def at_once(self: RunTokens, tokens: object) -> None:
-        """Nothing waits."""
+        """Inject a bug: do not hold tokens until the data is stored."""
 
     with patch.object(RunTokens, "hold_until_stored", at_once):
         assert caught()

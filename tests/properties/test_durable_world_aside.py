@@ -1,7 +1,7 @@
-"""The world of `test_durable_world.py`, where programs also stop reading for a while and go on later.
+"""Extends the simulation in `test_durable_world.py` with subscribers that pause reading and resume later.
 
-What they do not read is set aside and given back, at any moment of a crash, a lost connection or a move. All promises
-of that world hold: nothing is lost, what comes for the first time comes in order, and again only with the flag.
+Unread notifications are set aside and restored during crashes, disconnects and session moves. The same guarantees must
+hold: no loss, first deliveries in order, and flagged redeliveries.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SEEDS = 40
 
 
 class Forgetful(Subscriber):
-    """A subscriber that sometimes reads nothing. asides: how often the cluster has taken back what it did not read."""
+    """A subscriber that sometimes stops reading. `asides` counts how often its notifications were set aside."""
 
     asides = 0
 
@@ -49,7 +49,7 @@ class Forgetful(Subscriber):
             self.take_up()
 
     def take_up(self) -> None:
-        """Sometimes only later, when it is set aside or is about to be."""
+        """Resume subscriptions, sometimes only once they are set aside or about to be."""
         left = self.protocol.delivery.left_behind
         assert left is not None
         if self.is_healing or self.world.rng.random() < 0.15:

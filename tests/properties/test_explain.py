@@ -56,7 +56,7 @@ def test_who_decides_is_enough_to_decide() -> None:
 
 
 def again(node: Explanation, leaves: dict[int, bool | None]) -> bool | None:
-    """Evaluate anew with other values for the predicates, by the definition."""
+    """Re-evaluate an explanation tree with the predicate values given in `leaves`."""
     if not node.operands:
         return leaves[node.position]
     values = [again(operand, leaves) for operand in node.operands]
@@ -131,7 +131,7 @@ def test_a_form_that_always_holds_has_no_tree() -> None:
 
 
 def assert_well_formed(tree: Tree) -> None:
-    """`And` and `Or` hold two or more, and none of their own kind."""
+    """Assert that each `And` and `Or` has at least two operands, none of its own type."""
     if isinstance(tree, And | Or):
         assert len(tree.operands) >= 2
         for operand in tree.operands:

@@ -1,4 +1,4 @@
-"""A fold that is written to a real file and read again at any moment goes on like one that never was."""
+"""A rule's state (fold) can be saved to a file and restored at any point without changing its results."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_a_reading_writes_few_bytes_however_large_the_state_is(rule) -> None:
     ],
 )
 def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
-    """One reading at 0; the connection point is away from 120 to 720, and then gets what was published meanwhile."""
+    """One reading arrives at 0 s. The connection point is down from 120 to 720 s, then receives the backlog."""
     fold = Fold(parse_query(rule), 0)
     found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
     fold.pause(120 * SECOND, 720 * SECOND)
@@ -114,7 +114,7 @@ def test_whatever_a_reading_may_hold_can_be_saved(rule) -> None:
 
 
 def test_rows_without_a_subscription_are_removed_when_the_file_is_opened(tmp_path) -> None:
-    """A release without durable rules ends sessions and subscriptions, and leaves their rows."""
+    """An older release without durable rules deletes sessions and subscriptions but leaves their rule state."""
     paths, rows = (tmp_path / "sessions.db", DeadLetters(tmp_path / "letters", 1000)), [(b"r", 0, b"row")]
     with closing(SessionStore(*paths)) as store:
         store.write([SaveSession(1, b""), SaveSubscription(1, 0, "", "block", b""), SaveListening(7)])

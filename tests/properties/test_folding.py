@@ -1,6 +1,6 @@
-"""What folds tell on random streams is what their definitions say.
+"""Compares the results of stateful rules (folds) on random streams with reference implementations.
 
-The definitions look at the whole stream anew for each moment and share no code with the product.
+The references rescan the whole stream at each moment and share no code with the product.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ SECOND = 1_000_000
 def play(
     text: str, readings: list[tuple[int, dict[str, object]]], rng: random.Random, late: int = 5
 ) -> list[RuleResult]:
-    """Return what a fold tells of readings (second, attributes) while its clock is up to `late` seconds behind.
+    """Return a fold's results for (second, attributes) readings, with its clock up to `late` seconds behind.
 
-    Now and then the state is written and read again.
+    The state is saved and restored at random points.
     """
     query = parse_query(text)
     fold = Fold(query, 0)
@@ -49,7 +49,7 @@ def play(
 
 
 def times(rng: random.Random, count: int, gap: int) -> list[int]:
-    """Return times that rise, some of them equal."""
+    """Return random non-decreasing times, including ties."""
     now, found = 0, []
     for _ in range(count):
         now += rng.randrange(gap)
@@ -82,7 +82,7 @@ def condition(
     lasting: int,
     ended_for: int,
 ) -> list[tuple[float, str]]:
-    """Return when a condition is told to begin and to end. events: (time, value) of one key, ascending."""
+    """Return the expected start and end reports of a condition, given one key's (time, value) events in order."""
     spans: list[tuple[float, float]] = []
     since = None
     for time, value in events:
@@ -120,7 +120,7 @@ def test_conditions(seed: int) -> None:
 
 @pytest.mark.parametrize("function", ["mean", "sum", "min", "max", "count"])
 def test_windows_lose_values_by_the_clock(function: str) -> None:
-    """A condition about a window is true in a second exactly if it is for the readings of the window then."""
+    """At each second, a windowed condition is true exactly if it holds for the readings then in the window."""
     results: dict[str, Callable[[list[int]], float | None]] = {
         "mean": lambda found: sum(found) / len(found) if found else None,
         "sum": sum,
@@ -173,9 +173,9 @@ def test_silence(seed: int) -> None:
 
 
 def top(stream: list[tuple[int, str, float]], k: int, within: int) -> list[tuple[int, int]]:
-    """Return (time, place in the stream) of what is given.
+    """Return (time, stream index) of each reading that a top-k rule should deliver.
 
-    stream: (time, name, score); the lowest score comes first, of equal ones the newer.
+    `stream` holds (time, name, score). The lowest score ranks first, and ties go to the newer reading.
     """
     given: set[int] = set()
     out = []

@@ -1,7 +1,7 @@
-"""Index and scan agree on every input at any time; check() holds after each step.
+"""The matching index agrees with a linear scan on every input, and `check()` passes after each step.
 
-Random normal forms of all kinds of atom over few attributes and nasty values, random adds, removes and replaces; random
-publications, whole and damaged. The scan decodes by msgpack's own decoder and evaluates in plain Python.
+Random filters with edge-case values are added, removed and replaced, and matched against valid and corrupt
+publications. The scan uses the msgpack package's decoder and evaluates in plain Python.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ def random_atom(rng: random.Random) -> AnyAtom:
 
 def random_conjunction(rng: random.Random) -> Conjunction:
     if rng.random() < 0.5:
-        # A family: the same attributes again and again, so that clusters grow.
+        # Reuse a few attribute sets so that the index's clusters grow.
         family = rng.randrange(4)
         low, other = rng.random(), rng.random()
         if family == 0:

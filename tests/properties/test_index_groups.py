@@ -1,4 +1,4 @@
-"""Publications searched in groups: the way that large clusters of ranges take, against the oracle and brute force."""
+"""Compares grouped matching, which the index uses for large clusters of ranges, with the oracle and brute force."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Engine(Protocol):
 
 
 def random_number(rng: random.Random) -> int | float:
-    """Return a number that others are often equal to, or beside."""
+    """Return a random number that is likely to equal or be adjacent to other generated numbers."""
     draw = rng.random()
     if draw < 0.6:
         return rng.randrange(-3, 20)
@@ -45,7 +45,7 @@ def random_range(rng: random.Random, name: str) -> Interval:
 
 
 def random_conjunction(rng: random.Random) -> Conjunction:
-    # Few sets of attributes, so that many conjunctions have the same.
+    # Use few attribute sets, so that many conjunctions share one.
     begin = rng.randrange(len(NAMES))
     names = sorted({NAMES[(begin + step) % len(NAMES)] for step in range(rng.randint(1, 4))})
     atoms = tuple(random_range(rng, name) for name in names)
@@ -72,7 +72,7 @@ def random_batch(rng: random.Random, count: int) -> DecodedBatch:
 
 
 def assert_same(index: Index, other: Engine, batch: DecodedBatch) -> int:
-    """Match in groups, from the first publication on; return the hits."""
+    """Force grouped matching, assert that both engines agree, and return the number of hits."""
     index._set(layout.H_GROUPING, 1)
     found = index.match(batch)
     expected = other.match(batch)
@@ -116,7 +116,7 @@ def brute_force(index: Index, forms: list[NormalForm], clients: int) -> NumpySca
 
 @pytest.mark.parametrize(("width", "fewest", "most"), [(0.03, 1, 1000), (0.8, 20_000, 10**9)])
 def test_few_and_many_hits_of_a_large_index(width: float, fewest: int, most: int) -> None:
-    """Few hits are marked one by one, many at once."""
+    """Cover both code paths: sparse hits are marked individually, dense hits in bulk."""
     rng = random.Random(f"groups {width}")
     forms: list[NormalForm] = []
     for _ in range(12_000):
@@ -143,7 +143,7 @@ def test_few_and_many_hits_of_a_large_index(width: float, fewest: int, most: int
 
 
 def test_whole_blocks_of_trees_of_several_levels() -> None:
-    """Thresholds: a publication takes whole leaves and nodes, another cuts through them, a third has none."""
+    """With threshold filters, a publication matches whole tree nodes, parts of nodes, or nothing."""
     rng = random.Random("groups whole")
     forms: list[NormalForm] = []
     for _ in range(12_000):
@@ -154,6 +154,6 @@ def test_whole_blocks_of_trees_of_several_levels() -> None:
     values = [-1.0, 0.0, 0.5, 1, 2.0, *(rng.random() for _ in range(20))]
     publications: list[Publication] = [{"a": value, "b": rng.choice([value, "none", 0.5])} for value in values]
     assert assert_same(index, scan, DecodedBatch.of(publications)) > 50_000
-    # The result did not fit at first; now it does.
+    # The first call had to grow the result buffer; this one reuses it.
     assert assert_same(index, scan, DecodedBatch.of(publications)) > 50_000
     index.check()

@@ -1,4 +1,4 @@
-"""Random trees, texts and attributes: the spellings agree, the normal form equals the oracle, damage is refused."""
+"""Filter language properties: all syntaxes agree, normal forms match the oracle, and corrupt input is rejected."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def random_value(rng: random.Random) -> bool | int | float | str:
     draw = rng.random()
     if draw < 0.2:
         return rng.random() < 0.5
-    # Often from few values, so that bounds meet.
+    # Often draw from a small set, so that bounds coincide.
     if draw < 0.6:
         return rng.choice(FEW_NUMBERS if rng.random() < 0.5 else NUMBERS)
     return rng.choice(STRINGS[:5] if rng.random() < 0.5 else STRINGS)

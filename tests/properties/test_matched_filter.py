@@ -1,4 +1,4 @@
-"""A filter over Arrow batches of matched output and the oracle, on random filters and rows."""
+"""Filtering Arrow batches of matched output agrees with the oracle on random filters and rows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever MQTT clients send, in whatever order, a connection point goes on serving others."""
+"""A connection point keeps serving other clients, whatever sequence of packets an MQTT client sends."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ PAYLOADS = (b"", b"1", b'{"a": 2, "b": {"c": null}}', b"\xff\0", b"[", b'{"topic
 
 
 def packet(rng: random.Random) -> Packet:
-    """Return a packet that a client might send, at a time when it should or should not."""
+    """Return a random client packet, which may be invalid in the current protocol state."""
     number, qos = rng.randint(1, 4), rng.randrange(3)
     match rng.randrange(14):
         case 0 | 1 | 2 | 3:
@@ -92,7 +92,7 @@ def packet(rng: random.Random) -> Packet:
 
 
 async def converse(rng: random.Random, port: int) -> None:
-    """Connect as one of three clients, say something, and go in one way or another."""
+    """Connect as one of three clients, send random packets, and disconnect in a random way."""
     version = rng.choice((4, 5))
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     login = ConnectPacket(

@@ -1,4 +1,4 @@
-"""MQTT's packets: what is written is read again, also by the mqtt5 package; damaged streams end in a BrokenStream."""
+"""MQTT packets round-trip through the codec and the mqtt5 package, and corrupt streams yield a BrokenStream."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CASES = [
 
 
 def new_reader(version: int, *, to_server: bool, login: bool = True) -> PacketReader:
-    """Return a reader of what goes to a server or to a client, behind the login if that is asked for."""
+    """Return a packet reader for one direction. With `login`, a server's reader has already read CONNECT."""
     if not to_server:
         return PacketReader(LIMIT, topic_aliases=ALIASES, version=version)
     reader = PacketReader(LIMIT, topic_aliases=ALIASES)
@@ -60,7 +60,7 @@ def test_the_mqtt5_package_reads_and_writes_the_same(name: str, version: int, to
 
 
 def stream(rng: random.Random, version: int, count: int) -> tuple[list[Packet], bytes]:
-    """Return what a client sends, from its login on."""
+    """Return a client's random packets, starting with CONNECT, and their encoding."""
     kinds = [PacketType[name] for name in TO_SERVER[1:] if version == 5 or name != "AUTH"]
     drawn = [draw_packet(PacketType.CONNECT, version, rng, to_server=True)]
     for _ in range(count):

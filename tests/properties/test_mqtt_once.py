@@ -1,6 +1,6 @@
-"""QoS 2 arrives once, and a shared subscription gives each message to one member, whatever breaks or moves.
+"""Despite faults and scaling, QoS 2 delivers once and a shared subscription gives each message to one member.
 
-KITTIWAKE_SEEDS=300 tries more schedules.
+Set KITTIWAKE_SEEDS=300 to try more schedules.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The outbox against a model of plain lists: order, counts, limits; nothing of a block subscription is lost."""
+"""Checks the outbox's order, counts and limits against a list-based model. The `block` policy must lose nothing."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ POLICIES = [
 
 @dataclass
 class Item:
-    """One notification. position: how many were pushed up to it; size as the outbox counts it; same: what its values
-    count as, by attribute."""
+    """A notification in the model. `position` is its push count, `size` its size as the outbox counts it, and `same`
+    the equivalence class of each attribute's value.
+    """
 
     position: int
     sequence: int
@@ -53,7 +54,7 @@ def chunk_of(items: list[Item]) -> Chunk:
 
 
 def items_of(chunk: Chunk) -> list[tuple[int, tuple[int, ...], bytes]]:
-    """Read a chunk back from its frame, as a client does."""
+    """Decode a chunk from its frame, as a client does."""
     frame = chunk.frame()
     count = len(frame.run) // 4
     sequences = struct.unpack(f"<{count}Q", frame.sequence)
@@ -77,11 +78,11 @@ VALUES: list[tuple[str, Any]] = [
     ("null", None),
     ("absent", None),
 ]
-"""Pairs that are equal where the values count as the same: Python compares numbers exactly."""
+"""(equivalence class, value) pairs. Values in one class count as the same key; numbers compare exactly."""
 
 
 def payload_of(rng: random.Random, kinds: int) -> tuple[bytes, dict[str, Any]]:
-    """Return a publication and, by attribute, what its values count as."""
+    """Return a random payload and the equivalence class of each attribute's value."""
     kind, value = rng.choice(VALUES[-kinds:] if rng.random() < 0.5 else VALUES[:kinds])
     second = rng.randint(0, 1)
     attributes: dict[str, Any] = {} if kind == "absent" else {"key": value}
@@ -92,10 +93,10 @@ def payload_of(rng: random.Random, kinds: int) -> tuple[bytes, dict[str, Any]]:
 
 
 class Model:
-    """An outbox in lists: what waits, what was sent and not consumed, by whole notifications.
+    """A list-based model of the outbox's queued and in-flight notifications.
 
-    What is pushed goes to `fresh`, and is taken in one by one when the outbox is told to settle, by the rules of
-    outbox.py's text and without its structures.
+    Pushes go to `fresh`. `settle` admits them one at a time, following the rules documented in outbox.py without using
+    its data structures.
     """
 
     def __init__(self, rng: random.Random, policies: dict[int, Policy]) -> None:
@@ -122,10 +123,10 @@ class Model:
         self.consumed = 0
         self.pushed = 0
         self.dropped: dict[str, list[Item]] = {reason: [] for reason in REASONS}
-        self.holds: list[tuple[Position, int]] = []  # with how many were pushed up to it
+        self.holds: list[tuple[Position, int]] = []  # each with the push count at that position
         self.overflowed = False
         self.told: dict[str, Drops] = {}
-        self.counted = dict.fromkeys(REASONS, 0)  # of what was dropped, as returned by settle
+        self.counted = dict.fromkeys(REASONS, 0)  # drop counts returned by settle
 
     # The rules ---------------------------------------------------------------------------------------------------
 
@@ -140,7 +141,7 @@ class Model:
         self.dropped[reason].append(item)
 
     def outdated(self, place: int) -> bool:
-        """For each subscription of the one that waits there a newer one with the same value waits."""
+        """Return whether a queued item is superseded by a newer one with the same key for all its subscriptions."""
         item = self.waiting[place]
         return all(
             any(
@@ -185,7 +186,7 @@ class Model:
         assert self.outbox.last == self.holds[-1][0]
 
     def is_idle(self) -> bool:
-        """Tell whether nothing may be written."""
+        """Return whether the outbox has no credit to send."""
         flying = self.sent[self.consumed :]
         idle = not self.outbox.has_credit()
         if not self.partly_consumed:
@@ -225,12 +226,12 @@ class Model:
 
     def consume(self) -> None:
         self.consumed = self.rng.randint(self.consumed, len(self.sent))
-        # Bytes leave the flight by whole chunks.
+        # In-flight bytes are released only by whole chunks.
         self.partly_consumed = self.consumed < len(self.sent)
         assert self.outbox.flight.consume(self.consumed)
 
     def close(self, number: int) -> None:
-        """Right after `settle`, as the connection point does."""
+        """Close a subscription. Like the connection point, call this directly after `settle`."""
         assert not self.fresh
         live = np.ones(8 * MASK_PAGE, np.bool_)
         live[number] = False
@@ -276,13 +277,14 @@ class Model:
             if outbox.admits(position):
                 assert fits
             elif not self.fresh:
-                # Pushes that came mixed are admitted when the part that stays is: no later than all of them.
+                # A push with mixed policies is admitted once its undroppable part fits, at the latest when all of it
+                # fits.
                 assert not fits
                 assert any(self.decides(item) in ("block", "disconnect") for item in ahead)
         self.holds = [hold for hold in self.holds if not outbox.admits(hold[0])]
 
     def check_end(self) -> None:
-        """Every notification was sent or dropped, once, in order; and what was dropped was told."""
+        """Assert that each notification was sent or dropped once, in order, and that all drops were reported."""
         self.tell()
         for reason, items in self.dropped.items():
             counts: dict[int, int] = {}
@@ -350,12 +352,12 @@ def test_any_policies(block: int) -> None:
 
 
 PAGES = (64, MASK_PAGE, 2 * MASK_PAGE)
-"""How many subscription numbers a mask has place for, as it grows."""
+"""The capacities of the subscription mask as it grows."""
 
 
 @pytest.mark.parametrize("seed", range(60))
 def test_any_numbers(seed: int) -> None:
-    """Numbers just within and beyond what there is place for; `block` alone needs none."""
+    """Use subscription numbers around the mask's capacity. The `block` policy needs no mask."""
     rng = random.Random(seed)
     page = PAGES[seed % len(PAGES)]
     lossy = rng.sample([0, 1, page - 2, page - 1], rng.randint(1, 3))
@@ -422,7 +424,7 @@ def pushed(outbox: Outbox, *what: tuple[int, Any], numbers: tuple[int, ...] = (0
 
 
 def left(outbox: Outbox) -> list[int]:
-    """Return the sequences that wait, as the client gets them."""
+    """Drain the outbox and return the sequence numbers in delivery order."""
     got = []
     while outbox.queued:
         outbox.flight.consume(outbox.flight.sent)
@@ -470,7 +472,7 @@ def test_what_also_blocks_outdates_others_and_stays_itself() -> None:
 
 
 def test_a_value_that_never_changes_holds_nobody_up() -> None:
-    """Places are counted by what waits, not from the head of the queue on, which may stand for long."""
+    """The queue limit counts queued items, not the distance from the head, which may stay in place for long."""
     outbox = small()
     outbox.set_policy(0, Policy("latest_per_key", "key"))
     pushed(outbox, (1, "still"))

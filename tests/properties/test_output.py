@@ -1,4 +1,4 @@
-"""Matched output: no holes, no doubles, no torn segment after a crash, at every single operation on the disk."""
+"""A crash at any disk operation leaves matched output without gaps, duplicates or torn segments."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def columns(kind: str, numbers: list[int]) -> bytes:
 
 
 def record(rng: random.Random, next_sequence: dict[str, int]) -> tuple[Matched, list[tuple[str, int]]]:
-    """Return a few runs of publications, some of which match; and (publisher, sequence) of those that do."""
+    """Return a random output record, and (publisher, sequence) of the publications in it that match."""
     runs = []
     named = []
     for publisher in rng.sample(("north", "south", "éast"), rng.randint(1, 2)):
@@ -65,9 +65,9 @@ def record(rng: random.Random, next_sequence: dict[str, int]) -> tuple[Matched, 
 
 @dataclass
 class Story:
-    """What was done so far. written: (publisher, sequence) by append, in order; appended: so many
-    by appends that have returned; stored: so many are known to be on
-    disk; seals: rotations that were asked for."""
+    """The history of a simulated writer. `written` lists (publisher, sequence) in append order. `appended` counts the
+    rows whose append returned, `stored` the rows known to be synced, and `seals` the requested segment rotations.
+    """
 
     rng: random.Random
     next_sequence: dict[str, int] = field(default_factory=dict)
@@ -77,11 +77,11 @@ class Story:
     incarnation: int = 0
 
     def go_on(self, disk: Disk, operations: int) -> None:
-        """Open, and append, sync, seal, merge at random until the disk has done so many operations, or dies."""
+        """Open a writer, then append, sync, seal and merge at random until `operations` disk operations or a crash."""
         rng = self.rng
         self.incarnation += 1
         writer = SlotWriter(disk, disk, 1, Claim("run", self.incarnation), SETTINGS)
-        self.stored = len(self.written)  # what is taken over is on disk
+        self.stored = len(self.written)  # recovered rows are already on disk
         writer.name_clients([(CLIENT, "lab")], [])
         while disk.operations < operations:
             what = rng.random()
@@ -89,7 +89,7 @@ class Story:
                 batch = []
                 for _ in range(rng.choice((1, 1, 1, 2, 5))):
                     matched, named = record(rng, self.next_sequence)
-                    self.written += named  # if it dies on the way: perhaps
+                    self.written += named  # possibly written if the append crashes
                     batch.append(matched)
                 writer.append(batch, START_US)
                 self.appended = len(self.written)
@@ -107,7 +107,7 @@ class Story:
 
 
 def rows_of(disk: Disk, stored: int | None = None) -> list[tuple[str, int]]:
-    """Return what a reader sees, and check that it is sound. stored: so many rows were on disk, None for all."""
+    """Return and verify the rows that a reader sees. `stored` is the number of synced rows, or None for all."""
     if disk.operations % 10 == 0:
         found = verify(disk)
         assert not found.problems, found.problems
@@ -120,7 +120,7 @@ def rows_of(disk: Disk, stored: int | None = None) -> list[tuple[str, int]]:
             plain = table.select(["offset", "publisher", "sequence", "clients"]).to_pydict().values()
             for offset, publisher, sequence, clients in zip(*plain, strict=True):
                 rows[offset] = publisher, sequence
-                # What was not synced may have lost its names and not its rows.
+                # Unsynced rows may survive without their client names.
                 assert clients == ["lab"] or (stored is not None and offset >= stored and clients == ["?3.7"])
             for row in table.slice(0, 1).to_pylist():
                 assert attributes_of(row) == {"n": row["sequence"], "of": row["publisher"], "big": 2**64 - 1}
@@ -146,7 +146,7 @@ OPERATIONS = 1_000
 
 @pytest.fixture
 def quick_segments(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have segments be Arrow's own format: Parquet takes most of the time here, and its bytes are as any others."""
+    """Write segments in Arrow's format, because Parquet encoding would dominate the run time and is irrelevant here."""
 
     def encode(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
         whole = pa.concat_tables(tables)
@@ -170,8 +170,9 @@ def quick_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def deaths(seed: int, step: int) -> Iterator[tuple[Disk, Story]]:
-    """Yield the disk as it is before each operation of the story, as if the process had died there (of a write, in
-    the middle), and what had been done until then. Only every `step`-th operation is yielded."""
+    """Yield the disk and the writer's history as if the process had crashed at every `step`-th disk operation. A crash
+    comes before the operation, or halfway through a write.
+    """
     disk, story = begun(seed)
     states: deque[tuple[Disk, Story]] = deque()
 
@@ -202,7 +203,7 @@ def test_the_trace_does_everything() -> None:
 @pytest.mark.usefixtures("quick_segments")
 @pytest.mark.parametrize("step", [7, slow(1)])
 def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: int) -> None:
-    """Everything whose append has returned is there once; of the last append a part, or nothing."""
+    """Rows of completed appends appear exactly once. The interrupted append may be partial or missing."""
     for disk, story in deaths(1, step):
         disk.restart()
         rows = after(disk, story)
@@ -223,7 +224,7 @@ def test_a_machine_that_dies_at_any_operation_keeps_what_was_stored(step: int) -
 
 
 def test_a_stopped_writer_that_goes_on_changes_nothing() -> None:
-    """It appends, and seals: its rows are void, its seals are fenced, and the one that followed does not notice."""
+    """A replaced writer's rows are ignored and its seals are fenced, so its successor is unaffected."""
     rng = random.Random(5)
     disk = Disk()
     sequences: dict[str, int] = {}
@@ -403,7 +404,7 @@ def test_old_rows_go_and_readers_are_told() -> None:
     now_s = START_US / 1e6
     while writer.tidying.step(now_s):
         pass
-    assert len(log.read(segments[0])) == segments[0].rows  # in its grace
+    assert len(log.read(segments[0])) == segments[0].rows  # still within the grace period
     log.refresh()
     first = log.slots()[1].first
     assert first == segments[-4].last + 1

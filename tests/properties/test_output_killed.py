@@ -1,4 +1,4 @@
-"""A writer that is killed again and again, on a real disk, while a reader follows and small segments are merged."""
+"""Repeatedly kills an output writer on a real disk while a reader follows the log and segments are merged."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ KILLS = 6
 
 
 class Follower:
-    """Reads what is committed, as a streaming query does: from where it was on."""
+    """Reads committed rows incrementally, like a streaming query."""
 
     def __init__(self, place: Path) -> None:
         self._log = Log(LocalDisk(place))
@@ -81,7 +81,7 @@ def test_a_writer_that_is_killed_while_it_writes(tmp_path: Path) -> None:
 
 
 def killed_process(directory: Path, incarnation: int, while_it_runs: Callable[[], None] = lambda: None) -> int:
-    """Have a process write, and kill it; return the last publication that it said is on disk."""
+    """Run and kill a writer process. Return the last publication that it reported as synced."""
     command = [sys.executable, "-m", "tests.properties.output_process", str(directory), str(incarnation)]
     stored = 0
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
@@ -105,7 +105,7 @@ def test_what_a_killed_cluster_has_left_is_sealed_by_who_reads_and_not_before(tm
     stored = killed_process(tmp_path, 1, lambda: looked.append(seal_ended_at(str(place))))
     assert looked[0].rows == 0, "sealed while the writer lived"
 
-    with join(LocalDisk(place)):  # as `kittiwake up` does, whose exit point is about to come again
+    with join(LocalDisk(place)):  # like `kittiwake up` while its exit point restarts
         assert seal_ended_at(str(place)) == Adopted(0, {}, running=True)
     done = CliRunner().invoke(main, ["output", "tail", str(place), "--rows", "100000"])
     assert done.exit_code == 0, done.output

@@ -1,6 +1,6 @@
-"""An encoded normal form is read as Python reads it: whole, spelled otherwise, damaged, cut off, or too large.
+"""The index's decoder of normal forms agrees with Python's on valid, non-canonical, corrupt and oversized input.
 
-That what was read matches as it should is `test_index.py`'s matter, whose every form goes this way.
+`test_index.py` checks that decoded forms match correctly.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def test_damaged_forms_are_refused_where_python_refuses_them(seed: int) -> None:
     refused = 0
     for number in range(1, 600):
         encoded = damaged(rng, random_encoded(rng))
-        subscription = number % 30  # most replace another
+        subscription = number % 30  # most replace an existing subscription
         try:
             form = decode_normal(encoded)
         except CodecError as error:
@@ -91,7 +91,7 @@ def test_what_is_spelled_otherwise_is_read_by_python(spelled: object) -> None:
 
 
 def words(index: Index, form: NormalForm) -> list[int]:
-    """Return the packed words behind the number of conjunctions and of operations. Attributes count from 1."""
+    """Return a form's packed words, without the leading conjunction and operation counts. Attributes start at 1."""
     encoded = encode_normal(form)
     assert kernels.add(index._m, 1, 1, encoded, len(encoded)) == outcomes.PACKED
     return np.frombuffer(index._map, np.uint64, 10, layout.S_INPUT).tolist()[2:]
@@ -207,7 +207,7 @@ PAGE = mmap.PAGESIZE
 
 
 def read_at_the_end_of_a_page(seed: int) -> None:
-    """Add forms, whole and damaged, that end where memory ends: reading on would end the process."""
+    """Add valid and corrupt forms that end at a guard page, so that any over-read crashes the process."""
     rng = random.Random(f"page {seed}")
     memory = mmap.mmap(-1, 3 * PAGE)
     at = address(np.frombuffer(memory, np.uint8))

@@ -1,7 +1,7 @@
-"""Lanes, subscribers' queues and the removal of doubles, under whatever sequence of steps Hypothesis tries.
+"""Hypothesis stateful tests of lanes, subscriber queues and deduplication.
 
-The models are those of `test_channel.py` and `test_outbox.py`, which random tests drive as well; what is added is that
-a failure is shrunk to the fewest steps. `stateful.py` says how to try more.
+They reuse the models of `test_channel.py` and `test_outbox.py`, and add shrinking of failures to the fewest steps. See
+`stateful.py` for longer runs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SEEDS = st.integers(0, 2**32 - 1)
 
 
 class LaneMachine(RuleBasedStateMachine):
-    """Two ends of a lane over a network that loses, doubles, reorders and cuts."""
+    """Both ends of a lane over a network that drops, duplicates and reorders frames, and disconnects."""
 
     network: Network
     rng: random.Random
@@ -131,7 +131,7 @@ class OutboxMachine(RuleBasedStateMachine):
             self.model.run_dry()
 
 
-# Doubles ---------------------------------------------------------------------------------------------------------
+# Deduplication
 
 PUBLISHERS = 2
 ACCESS_POINTS = 3
@@ -140,9 +140,9 @@ CONNECTION_POINTS = 2
 
 
 class Publisher:
-    """A client that publishes, reconnects by other ways, and sends again what it has no answer for.
+    """A client that publishes, reconnects by other routes, and retransmits unacknowledged publications.
 
-    session: numbers its connections. acknowledged: as told to the present session.
+    `session` numbers its connections. `acknowledged` is the last acknowledgement on the current one.
     """
 
     def __init__(self, place: int) -> None:
@@ -159,7 +159,7 @@ class Publisher:
 
 
 class DedupMachine(RuleBasedStateMachine):
-    """An exit point that gets copies of publications by several ways, each in order and without holes."""
+    """An exit point that receives copies of publications by several routes, each in order and without gaps."""
 
     bench: Bench
 
@@ -168,7 +168,7 @@ class DedupMachine(RuleBasedStateMachine):
         self.bench = Bench()
         self.publishers = [Publisher(place) for place in range(PUBLISHERS)]
         self.next_exit = [1] * ACCESS_POINTS
-        # By access point and matcher: the results on their way.
+        # Results in flight, by access point and matcher.
         self.ways: list[list[deque[Any]]] = [[deque() for _ in MATCHERS] for _ in range(ACCESS_POINTS)]
         self.tokens: list[tuple[int, int]] = []
         # By publisher and by the subscriber's connection point.
@@ -192,12 +192,12 @@ class DedupMachine(RuleBasedStateMachine):
 
     @staticmethod
     def _matches(number: int) -> bool:
-        """Tell whether a publication matches; whichever copy of it."""
+        """Return whether a publication matches. All its copies give the same answer."""
         return number % 3 != 0
 
     @staticmethod
     def _slot(number: int) -> int:
-        """Return whose subscriber it is for."""
+        """Return the connection point of the publication's subscriber."""
         return number % CONNECTION_POINTS
 
     @rule(place=st.integers(0, PUBLISHERS - 1), count=st.integers(1, 5))
@@ -234,7 +234,7 @@ class DedupMachine(RuleBasedStateMachine):
         for client, upto, rejected in self.bench.acknowledged():
             assert not rejected
             for publisher in self.publishers:
-                if publisher.client == client:  # other sessions are over: nobody hears it
+                if publisher.client == client:  # acknowledgements to closed sessions are dropped
                     assert publisher.acknowledged <= upto <= publisher.last, "acknowledged backwards, or what never was"
                     publisher.acknowledged = upto
                     self._acknowledged(publisher)
@@ -270,7 +270,7 @@ class DedupMachine(RuleBasedStateMachine):
             self.bench.delivered(token, connection_point=connection_point)
         self.tokens = []
         self.acknowledge()
-        # Who has heard nothing since it came by another way asks once more; all of it has been handed over.
+        # Publishers with unacknowledged publications retry once more, although everything has been delivered.
         for publisher in self.publishers:
             if publisher.acknowledged < publisher.last:
                 before = {key: len(got) for key, got in self.handed.items()}

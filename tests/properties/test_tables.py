@@ -1,4 +1,4 @@
-"""A table gives the same readings however it was saved."""
+"""A table of readings parses to the same values in any file dialect."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Rows = list[dict[str, object]]
 
 
 def made(rng: random.Random) -> Rows:
-    """Return readings of a table whose columns cannot be mistaken."""
+    """Return random rows whose column types are unambiguous."""
     rows: Rows = [{"station": "Kai; Süd, 3", "site": "0042", "no2": 45.5, "visits": 7, "ok": True, "note": 'a "b"'}]
     for _ in range(rng.randrange(3, 40)):
         row: dict[str, object] = {
@@ -34,7 +34,7 @@ def made(rng: random.Random) -> Rows:
 
 
 def saved(rows: Rows, rng: random.Random) -> bytes:
-    """Return the table as somebody may have saved it."""
+    """Serialize the rows in a random file dialect."""
     separator = rng.choice(",;\t|")
     comma = separator != "," and rng.random() < 0.5
     thousands = rng.choice(["", "\u00a0", "."]) if comma else rng.choice(["", "'"])

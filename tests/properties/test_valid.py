@@ -1,4 +1,4 @@
-"""Valid publications: the store against a plain dict, questions against a scan, and merged pieces against both."""
+"""Checks the store of valid publications against a dict, and its searches and merged results against a scan."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ ACTIONS = ("add", "add", "add", "take", "remove", "settle", "withdraw", "withdra
 
 
 def draw(rng: random.Random) -> tuple[Key, dict[str, Any]]:
-    """Return a key out of few, and attributes."""
+    """Return a random key from a small set, and random attributes."""
     key = (rng.choice("pqr"), rng.randint(0, 2), rng.randint(1, 12))
     attributes = {"a": rng.randint(0, 8)} | ({"b": rng.randint(0, 3)} if rng.random() < 0.5 else {})
     return key, attributes
 
 
 def answer(store: ValidPublications, text: str, now_ms: int, after: Key | None, rng: random.Random) -> ValidSearch:
-    """Ask for one piece, in steps of any size."""
+    """Fetch one page of search results, in steps of random size."""
     piece = ValidSearch(parse(text).normal_form, after, most=3, most_bytes=400, most_looked_at=10, cost=1)
     while not piece.full:
         assert piece.step(store, now_ms, rng.randint(1, 4)) >= 1
@@ -155,7 +155,8 @@ def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_li
                 stores[min(stores)].take(*inward(outward(key, kept, 0), 0))
             initial.ask(stores)
         if rng.random() < 0.2 and not live:
-            # From some publication of a publisher on everything comes live, what was given before included.
+            # From a random publication on, all of that publisher's publications also arrive live, even those already
+            # sent.
             first = rng.choice(sorted(whole))
             live = [one for one in sorted(whole) if one[:2] == first[:2] and one >= first]
             live = [one for one in live if parse(text).matches(whole[one]) and (one in unsettled or one not in given)]
@@ -176,8 +177,8 @@ def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_li
         (msgpack.packb({"a": 1, "b": "x", "c": None, "d": 1.5, "e": True}), True),
         (msgpack.packb({}), True),
         (msgpack.packb({"a": 2**64 - 1, "b": -(2**63)}), True),
-        (b"\x82\xa1a\x01\xa1a\x02", True),  # twice the same name: the last counts
-        (b"\x83\xa1a\x01\xa1a\x02\xa1b\x03", False),  # but both are attributes, and two is the limit here
+        (b"\x82\xa1a\x01\xa1a\x02", True),  # a duplicate name: the last value wins
+        (b"\x83\xa1a\x01\xa1a\x02\xa1b\x03", False),  # but duplicates count towards the limit of two
         (msgpack.packb({"a": float("nan")}), False),
         (msgpack.packb({"a": float("inf")}), False),
         (msgpack.packb({"a": [1]}), False),

@@ -86,7 +86,7 @@ def test_a_view_comes_back_from_its_message(seed: int) -> None:
 
 
 def test_a_column_of_subscriptions_has_the_groups_of_each() -> None:
-    """The matcher filters hits by columns, everyone else asks one by one."""
+    """The matcher's vectorized key group lookup must agree with the scalar lookup used elsewhere."""
     rng = random.Random(7)
     subscriptions = [0, (1 << 63) - 1, *(rng.getrandbits(63) for _ in range(2000))]
     groups = key_groups(np.array(subscriptions, columns.U64))
@@ -95,7 +95,7 @@ def test_a_column_of_subscriptions_has_the_groups_of_each() -> None:
 
 
 def test_near_subscriptions_spread_over_the_key_groups() -> None:
-    """A client's subscriptions differ in the lowest bits, its neighbours' in the next; all must part."""
+    """Subscription ids that differ in only a few adjacent bits must still spread over the key groups."""
     for step in (1, 1 << 20, 1 << 52):
         groups = Counter(key_group(number * step & (1 << 63) - 1) for number in range(1 << 11))
         assert all(0 <= group < KEY_GROUPS for group in groups)

@@ -1,4 +1,4 @@
-"""Through Spark itself: all of a log, parts of it, and the same by Spark's own Parquet reader."""
+"""Batch reads of a whole log or parts of it in Spark, compared with Spark's built-in Parquet reader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names and times as stations send them, clocks that are wrong, and days of 23 hours: batches and streams alike."""
+"""Batch and streaming jobs handle stations' name and time formats, wrong clocks, and 23-hour days."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from tests.spark import made
 from tests.written_rows import write_rows
 
 NOON = 1_772_366_400
-"""1 March 2026, 12:00 UTC; all is accepted half a year later."""
+"""1 March 2026, 12:00 UTC. The broker's acceptance times are half a year later."""
 ACCEPTED_S = made.ACCEPTED_US / 1e6
 
 
 def write(folder: Path, given: list[dict[str, Any]], rows_each: int = 1_000) -> Path:
-    """Write publications, so many to a segment."""
+    """Write the publications to a log, with `rows_each` rows per segment."""
     accepted = made.ACCEPTED_US
     rows = [made.Row(0, 1, "p", 1, place, None, accepted, accepted, each, [], []) for place, each in enumerate(given)]
     for begin in range(0, len(rows), rows_each):
@@ -82,11 +82,11 @@ def test_one_way_to_ask_for_the_number_and_for_the_text_of_an_attribute(spark: S
 
 
 AHEAD_S = {"ahead": 92 * 86_400, "far ahead": 366 * 86_400}
-"""Of the first one a reading's time lies before its acceptance all the same, as in a replay of the past."""
+"""Clock errors by station. The smaller one still leaves readings before their acceptance time, as in a replay."""
 
 
 def city() -> list[dict[str, Any]]:
-    """Five stations with numbers for names, each ten minutes of a day of 23 hours, and two whose clocks are ahead."""
+    """Return ten-minute readings over a 23-hour day from five numbered stations and two with fast clocks."""
     begin = int(datetime(2026, 3, 28, 23, tzinfo=UTC).timestamp())  # midnight in Berlin
     found: list[dict[str, Any]] = []
     for step in range(1, 23 * 6 + 1):

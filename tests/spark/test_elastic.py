@@ -1,4 +1,4 @@
-"""A cluster grows and shrinks while a streaming query follows its output: each matched publication once, in order."""
+"""A streaming query reads each matched publication once and in order while the cluster scales out and in."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 
 PUBLISHERS = 4
 STEP_ROWS = 300
-"""Rows that the query takes between two changes of the cluster."""
+"""The number of rows that the query reads between two scaling steps."""
 
 
 class Feed:
-    """Publishers that go on until they are told to stop. published: how many each has; every third matches nothing."""
+    """Publishers that run until stopped, with their counts in `published`. Every third publication matches nothing."""
 
     def __init__(self) -> None:
         self.published: dict[str, int] = defaultdict(int)
@@ -99,7 +99,7 @@ def test_the_cluster_changes_its_size_while_a_query_follows(spark: SparkSession,
             for layers in ({"exit_points": 2}, {"matchers": 2}, {"exit_points": 1, "matchers": 1}):
                 before = rows_read(query)
                 await cluster.admin.scale(**layers)
-                # The query goes on with every slot that writes.
+                # The query must make progress on every active slot.
                 playing = range(layers.get("exit_points", 2))
                 await until(
                     lambda slots=playing, before=before: all(  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""A streaming query that is killed, and one whose log changes under it: each row once."""
+"""A streaming query reads each row exactly once, even if it is killed or its log changes while it runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The jobs, each against the same figures computed plainly; streams against finished runs; batches given twice."""
+"""Compares each Spark job with plain Python, and streaming with batch runs. Replayed batches must be idempotent."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def done(spark: SparkSession, log: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The results of finished runs of all jobs but store."""
+    """Run every job except `store` in batch mode, and return the results folder."""
     folder = tmp_path_factory.mktemp("done")
     source = plain(log)
     for name in ("series", "exceedances", "topk", "interest", "delay"):
@@ -65,7 +65,7 @@ def done(spark: SparkSession, log: Path, tmp_path_factory: pytest.TempPathFactor
 
 
 def plain(folder: Path, **options: str) -> running.Input:
-    """The log by Spark's own Parquet reader: the source `kittiwake` has tests of its own, and takes longer to start."""
+    """Read the log as plain Parquet. The `kittiwake` source starts more slowly and has its own tests."""
     return running.Input(path=str(folder), format="parquet", options=options)
 
 
@@ -76,7 +76,7 @@ def table(folder: Path, which: tables.Table) -> list[dict[str, Any]]:
 
 
 def _plain(value: object) -> object:
-    """Floats to nine digits, so that the order in which means are summed up is of no consequence."""
+    """Round floats to nine digits, so that summation order does not matter."""
     return round(value, 9) if isinstance(value, float) else value
 
 
@@ -104,10 +104,10 @@ def test_what_is_a_reading(spark: SparkSession, tmp_path: Path) -> None:
     given: list[dict[str, Any]] = [
         {**shared, "quantity": "no2", "no2": 45.5, "time": 1_500_000_000},
         {**shared, "quantity": "no2", "no2": 45, "time": 1_500_000_000.25},
-        {**shared, "quantity": "no2", "pm10": 3.0},  # names what it does not have
+        {**shared, "quantity": "no2", "pm10": 3.0},  # names a quantity that is missing
         {**shared, "quantity": "no2", "no2": "high"},
         {**shared, "quantity": "no2", "no2": None},
-        {"no2": 1.0, "o3": 2, "altitude": 600, "lat": 1.0, "lon": 2.0, "time": 2**64 - 1},  # no such time, no station
+        {"no2": 1.0, "o3": 2, "altitude": 600, "lat": 1.0, "lon": 2.0, "time": 2**64 - 1},  # invalid time, no station
         {**shared, "no2": 45.5, "condition": "high", "condition_scope": "all"},  # the result of a condition
     ]
     accepted = made.ACCEPTED_US
@@ -160,7 +160,7 @@ def test_series(done: Path) -> None:
 
 
 def judged() -> dict[str, dict[str, list[tuple[int, float]]]]:
-    """By limit and station: (ordinal, mean) of each period with enough hours, plainly."""
+    """Return (ordinal, mean) of each period with enough data, by limit and station, computed in plain Python."""
     found: dict[str, dict[str, list[tuple[int, float]]]] = defaultdict(lambda: defaultdict(list))
     for (station, quantity), values in hourly().items():
         days: dict[int, list[float]] = defaultdict(list)
@@ -188,7 +188,7 @@ def judged() -> dict[str, dict[str, list[tuple[int, float]]]]:
 
 
 def episodes_of(limit: Limit, periods: list[tuple[int, float]]) -> list[list[tuple[int, float]]]:
-    """The runs above a limit without a break, that are long enough."""
+    """Return the runs of consecutive periods above a limit that are long enough to count."""
     above = [(ordinal, mean) for ordinal, mean in periods if mean > limit.value]
     runs = groupby(enumerate(above), key=lambda pair: pair[1][0] - pair[0])
     whole = [[period for _, period in run] for _, run in runs]
@@ -226,7 +226,7 @@ def test_exceedances(done: Path) -> None:
     }
     assert found_rows == yearly
     assert {kept for *_, kept in yearly.values()} == {True, False}
-    # Three days do not make a year: its mean so far is there, and is no exceedance.
+    # The year is incomplete, so its running mean is reported but does not count as an exceedance.
     for row in (row for row in rows if row["limit"] == "NO2 year"):
         values = hourly()[row["station"], "no2"].values()
         assert row["peak"] == _plain(sum(values) / len(values)) > 40
@@ -298,7 +298,7 @@ def test_the_summary_of_interest(done: Path) -> None:
     assert found.matches_per_publication.mean == sum(sizes) / len(CITY)
     assert (found.matches_per_publication.p50, found.matches_per_publication.max) == (sizes[len(CITY) // 2], sizes[-1])
     assert found.seconds == pytest.approx((len(CITY) - 1) / 1000)
-    assert found.publications_per_second == len(CITY)  # over one second at least
+    assert found.publications_per_second == len(CITY)  # the rate is averaged over at least one second
 
 
 def test_delay(done: Path) -> None:
@@ -325,9 +325,9 @@ def test_delay(done: Path) -> None:
 
 
 def test_what_is_written_of_all_publications(spark: SparkSession, tmp_path: Path) -> None:
-    """A log of `output.all`, as exit points write it, is read as it is, and counts what matched nothing.
+    """A log that exit points write with `output.all` is readable, and its unmatched publications are counted.
 
-    The log of the other tests has such rows too, so of the jobs only the one that asks for matches is run here.
+    The other tests' log also has unmatched rows, so only the job that uses matches runs here.
     """
     out, folder = tmp_path / "out", tmp_path / "done"
     publish_all(out, ROWS[:300], 2 << 20, "station == 'Retiro'", "lab")
@@ -349,7 +349,7 @@ def test_what_is_written_of_all_publications(spark: SparkSession, tmp_path: Path
 
 @pytest.fixture(scope="module")
 def followed(spark: SparkSession, log: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The results of streams that took the log in four batches, or three."""
+    """Run the jobs as streams over three or four batches, and return the results folder."""
     folder = tmp_path_factory.mktemp("followed")
     for name in ("series", "exceedances", "topk", "interest"):
         assert follow(spark, name, plain(log, maxFilesPerTrigger="1"), folder) == 4
@@ -361,7 +361,7 @@ def followed(spark: SparkSession, log: Path, tmp_path_factory: pytest.TempPathFa
 def follow(
     spark: SparkSession, name: str, source: running.Input | Path, folder: Path, options: JobOptions = OPTIONS
 ) -> int:
-    """Follow until caught up; return the number of batches."""
+    """Run a streaming job until it catches up, and return the number of batches."""
     if isinstance(source, Path):
         source = plain(source, maxFilesPerTrigger="2")
     queries = running.start(name, source.follow(spark, running.columns_of(name)), options, folder, trigger_s=None)
@@ -442,14 +442,14 @@ def test_a_delta_table_has_each_row_once_also_when_batches_come_again(
     assert DeltaTable(str(folder / "store_delta")).version() == version, "a batch was committed twice"
     made.write(out, ROWS[400:])
     follow(spark, "store", out, folder, options)
-    # to_pyarrow_table warns in deltalake 1.7, and cannot be told another engine before it; a query works in all.
+    # In deltalake 1.7 to_pyarrow_table warns, and older versions cannot choose an engine. A query works in all.
     query = QueryBuilder().register("stored", DeltaTable(str(folder / "store_delta")))
     found = pa.table(query.execute('select slot, "offset", day, station from stored'))
     assert Counter(tuple(row.values()) for row in found.to_pylist()) == log_rows()
 
 
 def forget_last_batch(folder: Path, name: str) -> None:
-    """Leave things as a crash does that comes after a batch was applied and before Spark noted it."""
+    """Simulate a crash after a batch was applied but before Spark committed it to the checkpoint."""
     commits = sorted((folder / "_checkpoints" / name / "commits").glob("[0-9]*"), key=lambda each: int(each.name))
     commits[-1].unlink()
     commits[-1].with_name(f".{commits[-1].name}.crc").unlink(missing_ok=True)

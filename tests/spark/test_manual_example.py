@@ -27,7 +27,7 @@ def test_the_example(spark: SparkSession, tmp_path: Path, capsys: pytest.Capture
     ]
     append(tmp_path / "out", 0, rows[::2])
     append(tmp_path / "out", 1, rows[1::2])
-    for name in ("out/", "state/", "hours/"):  # relative paths are of the folder in which the JVM was started
+    for name in ("out/", "state/", "hours/"):  # the JVM resolves relative paths from its own directory
         assert f'"{name}"' in program
         program = program.replace(f'"{name}"', repr(str(tmp_path / name)))
     while True:

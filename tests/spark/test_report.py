@@ -1,4 +1,4 @@
-"""The report: its facts against plain figures, and the page in a browser, from a file, without a network."""
+"""Checks the report's numbers against plain Python, and renders its page in an offline browser."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_the_page_in_a_browser(facts: Facts, tmp_path: Path) -> None:
 
 
 def test_the_page_as_it_is_seen(facts: Facts, tmp_path: Path) -> None:
-    """Not just there but drawn: the colours of the maps, the heat maps and the lines are in the picture."""
+    """A screenshot must contain the colours of the maps, heat maps and line charts."""
     from PIL import Image
 
     file = tmp_path / report.PAGE

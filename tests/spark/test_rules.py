@@ -1,4 +1,4 @@
-"""A week of Madrid's air: rules in a durable session tell what Spark computes, while slices come, go and die."""
+"""On a week of Madrid air-quality data, durable rules agree with Spark while the cluster scales and slices crash."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The visitors' page in Chromium, on a cluster within this process."""
+"""Tests the public city page in Chromium against an in-process cluster."""
 
 import contextlib
 import json
@@ -26,7 +26,7 @@ FITS = "document.documentElement.scrollWidth <= innerWidth"
 
 @contextlib.asynccontextmanager
 async def city(folder, valid=(), stored=(), **web):
-    """Yield the page's address and a publisher. valid, stored: what the cluster and its matched output have."""
+    """Yield the page's URL and a publisher. `valid` preloads the cluster, and `stored` its matched output."""
     config = config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "web": web})
     if stored:
         write(folder, stored, accepted_us=time.time_ns() // 1000)

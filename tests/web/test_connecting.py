@@ -1,4 +1,4 @@
-"""The page's own connection to a cluster with TLS and users."""
+"""Tests how the web server connects to a cluster that requires TLS and a login."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ def authority(tmp_path):
 
 @pytest.fixture
 def log_in(tmp_path, monkeypatch):
-    """Return a function that lets the page log in at a port that shows a certificate, or raises why it does not."""
+    """Return a function that logs the web server in at a TLS port with a given certificate, or raises."""
     monkeypatch.setattr(connecting, "read_run_file", lambda _: None)
     monkeypatch.setattr(connecting, "CONNECT_S", 60)
     (tmp_path / "web.secret").write_text("the-secret\n")

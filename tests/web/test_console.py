@@ -1,4 +1,4 @@
-"""The console's server: who gets in, where a publication's way ends, what a filter gets, what counts as trouble."""
+"""Tests the console's server: access control, tracing a publication, filter previews and problem detection."""
 
 import asyncio
 import json
@@ -39,7 +39,7 @@ def set_users(folder, receive="all", **boss):
 
 
 async def way(console, client, offset=None, **others):
-    """Return the first stop that is not passed with its state, or the last stop, and the sentence."""
+    """Trace a publication. Return the stage where it stopped (or the last one), its state and the explanation."""
     found = (await console.ask("why", client=client, row=None if offset is None else [0, offset], **others))["way"]
     stop, state = next((one for one in found["stops"] if one[1] != "passed"), found["stops"][-1])
     return f"{stop} {state}: {found['text']}"

@@ -1,4 +1,4 @@
-"""The history against plain evaluation: thinning, permissions, crashes, and CSV that is safe in a spreadsheet."""
+"""Tests reading history against plain Python: downsampling, permissions, crashes and spreadsheet-safe CSV."""
 
 import asyncio
 import contextlib
