@@ -35,7 +35,7 @@ TWO = Layers(connection_points=2, access_points=2, matchers=2, exit_points=2)
 
 KILLED = (("matcher", 0), ("access_point", 1), ("exit_point", 0))
 STOPPED = (("exit_point", 1), ("access_point", 0), ("matcher", 1))
-"""Slices to stop by signal, as (layer, slot)."""
+"""Slices to suspend with SIGSTOP, as (layer, slot). Those in KILLED get SIGKILL."""
 
 
 async def member(broker: Broker, layer: str, slot: int) -> dict[str, Any]:

@@ -177,7 +177,7 @@ class World:
 
 
 def grows_as_it_may(controller: Controller, policy: ScalingPolicy, layer: str, target: int) -> None:
-    """Assert that load does not grow a layer whose last growth did not help, and adds only one connection point."""
+    """Check load-driven growth: none soon after a growth that did not help, and one connection point at a time."""
     assert controller.last is not None
     (decision,) = [each for each in controller.last.layers if each.layer == layer]
     one = policy.layers.of(layer)

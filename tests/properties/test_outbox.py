@@ -277,8 +277,7 @@ class Model:
             if outbox.admits(position):
                 assert fits
             elif not self.fresh:
-                # A push with mixed policies is admitted once its undroppable part fits, at the latest when all of it
-                # fits.
+                # A mixed push is admitted once the part that is kept fits, at the latest when all of it fits.
                 assert not fits
                 assert any(self.decides(item) in ("block", "disconnect") for item in ahead)
         self.holds = [hold for hold in self.holds if not outbox.admits(hold[0])]
