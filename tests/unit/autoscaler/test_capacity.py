@@ -255,9 +255,8 @@ def test_work_that_is_lost_among_wake_ups_is_not_taken_for_none() -> None:
     assert model.can_help(MATCHER, 20_000, 20, sizes(1), sizes(2)) is None
 
 
-# What the E-SilboPS paper found, section 6. Its machine has four cores, which all slices share. Units: a matcher's time
-# for a thousand subscriptions is 1 ms; "processing time started to be dominated by matching as of 20 k subscriptions",
-# so what does not depend on them is as much as 20 thousand are.
+# Results from section 6 of the E-SilboPS paper (four cores shared by all slices). Matching 1,000 subscriptions takes 1
+# ms; the fixed cost equals that of 20,000, the point from which the paper says that matching dominates.
 PAPER: Coefficients = {
     CONNECTION_POINT: {"f": 0.0, "g": 0.0, "u": 0.0, "w": 0.0},
     ACCESS_POINT: {"f": 5e-3, "d": 5e-3, "u": 0.0, "w": 0.0},

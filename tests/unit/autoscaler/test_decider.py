@@ -330,7 +330,6 @@ def test_missing_signals_never_shrink_and_lead_to_the_fallback() -> None:
     rows = [made.decide(at, seen({"matcher": 2})).targets for at in range(3)]
     assert rows == [{}, {}, {"matcher": 4}]
     decision = decider(policy()).decide(0, seen({"matcher": 20}))
-    # no change, even though the size exceeds max_replicas
     assert (decision.targets, only(decision).missing) == ({}, ("utilization",))
     assert "never fewer while signals are missing" in only(decision).why_not_less
 

@@ -195,7 +195,7 @@ def test_one_interval_is_no_rise_and_neither_is_noise() -> None:
 
 
 def test_an_objective_that_burns_waits_a_moment_while_it_shows_how_far_the_load_rises() -> None:
-    """Adding one slice at once would start a transition that blocks the larger scale-up that is needed."""
+    """Adding one slice immediately would start a transition that blocks the larger scale-up that is needed."""
     slo = {"type": "slo", "name": "delay"}
     first = proposal(slo, *risen(1000.0, waiting=100), level=BURNING)
     assert (first.wanted, first.reason.rpartition("; ")[2]) == (
