@@ -71,7 +71,7 @@ def connector_for(url: str, tls: Tls | None) -> TcpConnector:
 
 
 class HerdClient:
-    """A client that is repeatedly disconnected. `back` is its latest recovery time; `heard` lists verified rounds."""
+    """A client that the benchmark disconnects once per round. It checks its recovery by publishing to itself."""
 
     def __init__(self, url: str, number: int, tls: Tls | None) -> None:
         self.number = number
@@ -102,7 +102,7 @@ class HerdClient:
             self.connector.transport.abort()
 
     async def come_back(self) -> None:
-        """Publish to the client's own subscription. The SDK sends this only after it has resubscribed."""
+        """Publish a message that matches this client's own subscription, to test that it was restored."""
         with contextlib.suppress(KittiwakeError):
             await self.client.publish({"member": self.number, "round": self.round})
 

@@ -33,7 +33,7 @@ from cluster.readings.limits import load_limits
 
 STATION, QUANTITY = "Airport", "no2"
 ACCEPTED_US = 4_000_000_000_000_000
-"""An acceptance time later than all generated readings, so that the index uses their own timestamps."""
+"""The fake time at which the broker accepted every reading: far ahead, so that no reading seems to be in the future."""
 
 
 def write_output(config: Config, count: int, seed: int) -> None:

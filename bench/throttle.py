@@ -25,7 +25,7 @@ from dataclasses import dataclass
 
 PERIOD_S = 0.004
 SAVED_S = 0.1
-"""An idle process accumulates CPU credit for at most this long. The credit offsets the controller's coarse steps."""
+"""An idle process can save up its unused CPU allowance for at most this many seconds, and spend it later."""
 
 
 def processor_s(pid: int) -> float:

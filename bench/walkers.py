@@ -89,7 +89,7 @@ class Walker:
         return 1
 
     async def use_context(self) -> None:
-        """Switch to filters with `$lat` and `$lon`, then walk on, so the indexed area lags as after a long walk."""
+        """Switch to filters that take the location from `$lat` and `$lon`, as if the client had long used them."""
         centre = self.place
         for _ in range(self._rng.randrange(60, 120)):
             self.step()

@@ -115,7 +115,7 @@ def text(conditions: Conditions) -> str:
 
 
 def form(conditions: Conditions) -> NormalForm:
-    """Return the filter's normal form without parsing its text."""
+    """Return the conditions as an OR of ANDs, the form in which matchers store a filter, without parsing any text."""
     return tuple(itertools.product(*map(_alternatives, conditions)))
 
 

@@ -49,7 +49,7 @@ FOURFOLD = {
     "seconds": 80.0,
     "quicken": 6.0,
 }
-"""Option defaults for the `fourfold` load pattern: matchers are the bottleneck, and one can handle the base rate."""
+"""Option defaults for the `fourfold` load pattern, chosen so that one matcher is enough only for the lowest rate."""
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -19,7 +19,7 @@ DAY_PARTS = 96
 
 
 def cupus(seconds: float, factor: float) -> Points:
-    """Return a load curve that steps through the CUPUS paper's rates, multiplied by `factor`, in equal times."""
+    """Return a load curve that holds each rate in CUPUS, multiplied by `factor`, for an equal part of `seconds`."""
     each = seconds / len(CUPUS)
     return [
         point
@@ -56,7 +56,7 @@ def in_bursts(due: NDArray[np.float64], burst_ms: float) -> NDArray[np.float64]:
 
 
 def due_times(points: Points) -> NDArray[np.float64]:
-    """Return the scheduled send time of each publication, in seconds, by inverting the integral of the rate."""
+    """Return each publication's send time in seconds, spaced so that the send rate follows the load curve."""
     times, rates = (np.array(column, np.float64) for column in zip(*points, strict=True))
     steps = np.diff(times)
     amounts = np.concatenate([[0.0], np.cumsum((rates[1:] + rates[:-1]) / 2 * steps)])

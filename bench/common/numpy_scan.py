@@ -27,7 +27,7 @@ _PATTERN_CACHE_SIZE = 10_000
 
 @dataclass
 class _Column:
-    """All subscriptions' predicates on one attribute, as arrays. `value` is a required value's id, or 0 for any."""
+    """All subscriptions' conditions on one attribute, stored as arrays so that numpy can test them at once."""
 
     low: npt.NDArray[np.float64] | None = None
     high: npt.NDArray[np.float64] | None = None
@@ -203,7 +203,7 @@ class NumpyScan:
         return rows
 
     def _truth(self, column: _Column, value: str) -> npt.NDArray[np.bool_]:
-        """Return which of a column's patterns a string satisfies."""
+        """Return a mask of the column's string conditions, such as `starts_with`, that `value` satisfies."""
         truth = column.pattern_cache.get(value)
         if truth is None:
             if len(column.pattern_cache) >= _PATTERN_CACHE_SIZE:
@@ -214,6 +214,6 @@ class NumpyScan:
 
 
 def _is_small(atom: Interval) -> bool:
-    """Return whether the interval has bounds and they can be compared exactly as float64."""
+    """Return whether the interval has at least one bound, and none too large for float64 to compare exactly."""
     bounds = (atom.low, atom.high)
     return all(bound is None or -_EXACT_UP_TO < bound < _EXACT_UP_TO for bound in bounds) and bounds != (None, None)

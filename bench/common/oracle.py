@@ -134,7 +134,7 @@ class Verdict:
     differences: int = 0
     """Notifications that were unexpected or listed the wrong subscriptions."""
     required: int = 0
-    """How many deliveries were mandatory for the short-lived (churned) subscriptions. Not an error count."""
+    """How many notifications the short-lived subscriptions had to receive. Not an error count."""
     examples: list[str] = field(default_factory=list, compare=False)
 
     def add(self, other: Verdict) -> None:
@@ -189,7 +189,7 @@ def count_unknown(rows: Arrived, total: int, ids: Integers) -> int:
 
 
 def matched_by(logs: Sequence[Arrived], total: int, publishers: int) -> Floats:
-    """Return an upper bound on the time at which each publication was matched, or infinity if there is none."""
+    """Return, per publication, when it or a later one from its publisher first reached a subscriber, or infinity."""
     first = np.full(total, np.inf)
     for rows in logs:
         known = (rows.number >= 0) & (rows.number < total)
@@ -293,7 +293,7 @@ def _describe_error(
 
 
 def _occurrences(own: Integers, distinct: int, first: int, last: int) -> Integers:
-    """Return the positions in range(first, last) at which the cyclic workload sends one of the publications `own`."""
+    """Return the numbers in range(first, last) whose remainder modulo `distinct` is in `own`."""
     if first >= last or not len(own):
         return np.zeros(0, np.int64)
     rounds = np.arange(first // distinct, (last - 1) // distinct + 1) * distinct

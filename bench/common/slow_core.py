@@ -18,7 +18,7 @@ POLL_S = 0.5
 
 
 class SlowCore:
-    """Stretches the processor time of the calling thread by 1 / share."""
+    """Simulates a slower CPU by sleeping. With a `share` of 0.25, the thread's work takes four times as long."""
 
     def __init__(
         self,

@@ -227,7 +227,7 @@ def every_frame() -> list[Frame]:
 
 
 def _cuts() -> Iterator[tuple[bool, bytes]]:
-    """Yield (needs login, bytes) for every truncation of every frame type."""
+    """Yield every incomplete prefix of each frame type, as (whether to log in first, bytes to send)."""
     for frame in every_frame():
         data = encode_frame(frame)
         for end in range(1, len(data)):
@@ -311,7 +311,7 @@ async def silent(attack: Attack) -> None:
 
 
 async def _logged_in(attack: Attack, full: int, work: Callable[[Wire, int], Awaitable[None]], name: str) -> None:
-    """Run `work` on up to `full` logged-in connections. `work` must record each connection's outcome."""
+    """Log in `full` connections, times the attack's scale, and run `work` on each. `work` records the outcome."""
 
     async def one(place: int) -> None:
         wire = await attack.open()

@@ -63,7 +63,7 @@ def acknowledgements(batches: Batches, publishers: int, total: int) -> tuple[Flo
 
 
 def normal_after_s(due: Floats, acknowledged: Floats, phase: Phase, calm_p99_ms: float) -> float | None:
-    """Return the seconds into the phase after which p99 latency stays normal, or None if it never does."""
+    """Return the seconds into the phase until p99 latency is back near `calm_p99_ms` for good, or None if never."""
     limit_ms = max(NORMAL_FACTOR * calm_p99_ms, calm_p99_ms + NORMAL_MS)
     normal: float | None = 0.0
     for second in range(int(phase.end - phase.begin)):

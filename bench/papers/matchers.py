@@ -26,8 +26,9 @@ DATA = {
     "hotspot": ("geofence", ("lat", "lon")),
     "silbops": ("silbops", ("n0", "n1")),
 }
-"""The workload and the attributes to route by. `hotspot` is `crowded` with an incident after the ranges were chosen:
-every fourth publication then comes from the centre."""
+"""The test data sets by name, as (workload, attributes to route by). `hotspot` is like `crowded`, but every fourth
+publication moves to the centre of the map after the routing has been chosen.
+"""
 
 CLIENTS = 16
 ROUTER = -1

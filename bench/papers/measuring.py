@@ -45,7 +45,7 @@ def match_all(index: Index, batches: list[Batch]) -> None:
 
 
 def warm_up(index: Index, batches: list[Batch]) -> None:
-    """Let the index learn from the publications and reorganise, as it does in a matcher's idle moments."""
+    """Match the batches twice before timing, so that the index can optimise its layout for these publications."""
     for _ in range(2):
         match_all(index, batches)
         while index.fold():

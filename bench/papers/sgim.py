@@ -67,7 +67,7 @@ class Sgim:
 
 
 class _EventType:
-    """The filters whose first two predicates have the same terms, stored one per row and sorted by group."""
+    """The filters whose first two predicates compare the same attributes in the same direction (< or >)."""
 
     def __init__(self, members: dict[int, list[Predicate]], signs: list[int], *, either: bool) -> None:
         self._either = either
@@ -96,7 +96,7 @@ class _EventType:
         return self.subscriptions[self.verify(np.flatnonzero(entered.repeat(self._inner_sizes)), values, counts)]
 
     def verify(self, rows: Rows, values: Values, counts: dict[str, int]) -> Rows:
-        """Return the rows that match."""
+        """Evaluate the candidate filters in `rows` against a publication's `values`, and return those that match."""
         matched = []
         for terms, bounds in zip(self._terms, self._bounds, strict=True):
             term = terms[rows]

@@ -47,7 +47,7 @@ class Fault:
     serving: float | None = None
     acknowledged: float | None = None
     after: int | None = None
-    """The incarnation number of the process that replaced the failed one."""
+    """The replacement process's incarnation: a number that distinguishes successive processes in the same position."""
     zombie: bool | None = None
     """Whether a suspended and replaced process exited after resuming; None if it was not replaced."""
 

@@ -22,9 +22,7 @@ NEVER = float("inf")
 
 
 class _Publishers:
-    """The publishing clients. The shared array `latest` has the send time of each one's newest acknowledged
-    publication.
-    """
+    """The publishing clients. They share their progress with the parent process through the array `latest`."""
 
     def __init__(self, clients: list[Client], latest: Any) -> None:
         self.clients = clients

@@ -36,7 +36,10 @@ from cluster.config import STRATEGIES
 
 
 def slices(text: str) -> Slices:
-    """Parse process counts per layer: `1-3-1`, `2-1-3-1` (two connection points) or `1-3x2-1` (two matcher copies)."""
+    """Parse layer sizes such as `1-3-1`: access points, matchers and exit points.
+
+    An optional leading number counts connection points. `3x2` means three matcher partitions with two copies each.
+    """
     found = re.fullmatch("(?:{0}-)?{0}-{0}(?:x{0})?-{0}".format(r"([1-9]\d?)"), text)
     if found is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not three or four numbers from 1, such as 1-3-1 or 1-3x2-1")

@@ -87,7 +87,7 @@ def results_of(
     strategy: str,
     window: Window,
 ) -> dict[str, Any]:
-    """Return the results of one scaling operation. Delivery errors count for the publications due in `window`."""
+    """Return the results of one scaling operation. Only publications scheduled in `window` are checked for errors."""
     before = (observed.begin, observed.requested)
     during = (observed.requested, observed.done)
     after = (observed.done, observed.end)

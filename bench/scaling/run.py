@@ -28,7 +28,7 @@ DISTINCT = 2000
 CHURN_FILTERS = 4000
 CHURN_CLIENTS = 4
 SETTLE_S = 2.0
-"""The warm-up time, after which short-lived subscriptions close as fast as they open."""
+"""Seconds of warm-up, long enough for the number of open short-lived subscriptions to level off."""
 WATCH_S = 0.05
 """The polling interval for the coordinator's status."""
 HEARTBEAT_S = 0.5

@@ -53,7 +53,7 @@ from cluster.spark import read, session
 DAY_US = 86_400_000_000
 START_US = 1_735_689_600_000_000
 SEALED_ROWS = 60_000
-"""Rows per segment: about the capacity of a write-ahead file of the default size."""
+"""Rows per generated Parquet file: about as many as a broker with default settings puts in one."""
 MICRO_BATCHES = 10
 BARS = {
     "read_ratio": 2.0,
@@ -74,7 +74,7 @@ class Count:
     doubled: int = 0
 
     def compare(self, written: dict[int, int], found: pa.Table | dict[int, tuple[int, int]]) -> None:
-        """Count lost and duplicated rows. `found` is a table of slots and offsets, or (rows, distinct rows) by slot."""
+        """Count lost and duplicated rows by comparing the rows `found` with the number `written` by each exit point."""
         if not isinstance(found, dict):
             slots, offsets = (found.column(name).to_numpy() for name in ("slot", "offset"))
             found = {
@@ -140,7 +140,7 @@ def sums(frame: DataFrame) -> DataFrame:
 
 
 def shapes(spark: SparkSession, folder: str) -> dict[str, dict[str, Callable[[], DataFrame]]]:
-    """Return the query builders, keyed by query name and then by reader."""
+    """Return functions that build each test query, by query name and then by reader (our data source or Parquet)."""
 
     def parquet() -> DataFrame:
         return spark.read.parquet(folder)

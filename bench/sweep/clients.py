@@ -36,9 +36,7 @@ class Load(msgspec.Struct):
 
 
 class _Expected:
-    """One subscriber's expected matches. Publication i matches `matches[i]` of the `numbers`, starting at
-    `first[i]`.
-    """
+    """The subscription numbers that one subscriber expects in the notification for each publication."""
 
     def __init__(self, publications: Column, numbers: Column, count: int) -> None:
         self.matches = np.bincount(publications, minlength=count)

@@ -16,7 +16,7 @@ from cluster.testing.assembly import Assembly, ClientOutput
 from cluster.wire.codec import decode_message, encode_message
 
 STEP_FRAMES = 4
-"""Frames in flight. The cluster finishes them before the next are sent, so every size gets equal batches."""
+"""Frames of publications sent at once. The next ones wait until the cluster is idle, to keep batch sizes equal."""
 
 
 class _MeteredAssembly(Assembly):

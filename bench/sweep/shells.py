@@ -1,4 +1,4 @@
-"""Imports the functions that a worker needs from `actors`, whose layout depends on the checkout being measured."""
+"""Imports the broker's process start and exit functions from `actors`, in both its current and its older layout."""
 
 from importlib.util import find_spec
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""A cluster's process counts, as connection points-access points-matchers-exit points: 2-1-4-2 or 2-1-4x2-2."""
+"""Parses cluster sizes. `2-1-4-3` means 2 connection points, 1 access point, 4 matchers and 3 exit points."""
 
 from __future__ import annotations
 
