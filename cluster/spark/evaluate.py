@@ -46,7 +46,7 @@ _MASK = 2**64 - 1
 
 
 class Kleene(NamedTuple):
-    """A three-valued result per row, as masks of the true rows and the false rows."""
+    """A condition's result for each row: true, false or, if the row is in neither mask, unknown."""
 
     true: Truth
     false: Truth
@@ -72,7 +72,7 @@ class _Attribute:
 
 @dataclass(slots=True)
 class _Entries:
-    """A flattened map or list column: each entry's row and dictionary-encoded name. Values start at `begin`."""
+    """The entries of a map or list column, flattened into arrays that give each entry's row and attribute name."""
 
     rows: Rows
     codes: npt.NDArray[np.int64]

@@ -37,7 +37,7 @@ def name_of(quantity: str) -> str:
 
 
 def exceeded(compliance: Sequence[Compliance], set_: str) -> dict[str, list[Compliance]]:
-    """Return, by station, the exceeded air quality limits of one named set. Stations without any are omitted."""
+    """Return the air quality limits that each station exceeded, for one set of limits. Omits stations with none."""
     found: dict[str, list[Compliance]] = {}
     for one in compliance:
         if one.set == set_ and not one.kept:

@@ -36,7 +36,7 @@ SPAN_COLUMNS = (
 
 
 class EpochSeen(msgspec.Struct, frozen=True):
-    """When exit points passed on the first and the last publication under one cluster view number (epoch)."""
+    """The times of the first and last publication delivered under one version (epoch) of the cluster's membership."""
 
     epoch: int
     first: datetime

@@ -110,7 +110,7 @@ def count_times(log: DataFrame, columns: ReadingColumns) -> Times:
 
 
 def moment(time: Column, columns: ReadingColumns) -> Column:
-    """Return an instant inside the interval that a reading with this timestamp measured."""
+    """Return `time`, minus 1 microsecond if timestamps mark an interval's end, so 10:00 counts in the 09:00 hour."""
     return time - F.expr("INTERVAL 1 MICROSECOND") if columns.stamps == "end" else time
 
 

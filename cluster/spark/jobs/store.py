@@ -130,7 +130,7 @@ def sync_commit(table: Path, app: str) -> None:
 
 
 def store_id(folder: Path) -> str:
-    """Return the application id for Delta Lake transactions, which is created once per stream checkpoint."""
+    """Return the id by which Delta Lake recognises this stream's repeated writes. Creates and saves it on first use."""
     note = folder / "_checkpoints" / f"{DELTA.name}.id"
     if not note.exists():
         note.parent.mkdir(parents=True, exist_ok=True)
