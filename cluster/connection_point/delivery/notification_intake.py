@@ -31,7 +31,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire.sequences import Watermarks
 
 LONG_RUN = 32
-"""If runs (one publisher's consecutive publications) average this length, deduplicating whole runs is faster."""
+"""Duplicates are detected per batch, not per publication, if batches average at least this many publications."""
 
 _without_token = itemgetter(0, 1, 2)
 
@@ -59,7 +59,7 @@ class NotificationIntake:
         self._groups = GroupDeliveries()
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
-        """Queue an exit point's notifications by session. Acknowledge those that wait for neither space nor disk."""
+        """Queue an exit point's notifications by session, and acknowledge those not waiting for queue space or disk."""
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))
         any_results = has_results(names)

@@ -16,12 +16,12 @@ from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, starts, u
 
 MANY = 128
 MANY_EACH = 4
-"""numpy is used for messages with at least MANY notifications and an average of MANY_EACH per session."""
+"""A message is split with numpy if it has at least MANY notifications, and at least MANY_EACH per session."""
 _FIRST_RUN = bytes(4)
 
 Names = list[tuple[str, int, int]]
 SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
-"""A session number, its notifications, and the indexes in the Deliver message of their runs and publications."""
+"""(session number, its notifications, indexes of their batches, indexes of their publications) in a Deliver message."""
 
 
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:

@@ -28,7 +28,7 @@ NAME_LENGTH = 1024
 
 
 def split_policy(asked: str, role: str) -> tuple[str, str]:
-    """Return the queue policy and the policy to store for a subscription that requests the policy `asked`.
+    """Return (overflow policy, text to store) for a requested policy. They differ only for shared subscriptions.
 
     The user's role is part of a group's identity; otherwise any user could join a group and steal its publications. The
     stored policy is `shared(DIGEST) NAME`: a digest of role and name, followed by the name for `follow_role`.

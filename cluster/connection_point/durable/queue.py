@@ -140,7 +140,7 @@ class UnsettledQueue:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def upto(self, free: int | None) -> int:
-        """Return the position up to which all are acknowledged or removed. `free` is the first unused reserved one."""
+        """Return the queue position up to which nothing is left to deliver. It is below `free`, a reserved position."""
         upto = next(iter(self.entries)) - 1 if self.entries else self.next - 1
         return upto if free is None else min(upto, free - 1)
 

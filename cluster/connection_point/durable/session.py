@@ -55,7 +55,7 @@ from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Ranges
 
 AHEAD = 512
-"""Retained publications may fill more than half a connected session's quota while fewer than this many are unsent."""
+"""How many unsent retained publications may be queued for a connected client even if its queue is over half full."""
 
 
 class _Receipt(NamedTuple):
@@ -493,7 +493,7 @@ class DurableSession(SessionQueue):
     # Migration --------------------------------------------------------------------------------------------------------
 
     def after(self) -> int:
-        """Return a queue position that will never be reached here, from which a migration's target can number."""
+        """Return a position beyond any that this queue will use. After a migration, new notifications start there."""
         return self._queue.next + RESERVED
 
     def arrive(self, after: int, source: int, handover: int, subscriptions: dict[int, HeldSubscription]) -> None:

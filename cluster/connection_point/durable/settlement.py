@@ -151,7 +151,7 @@ class Settlement:
     # Closed subscriptions ---------------------------------------------------------------------------------------------
 
     def keep(self, live: Column) -> None:
-        """Remove closed subscriptions' matches unless in flight. `live` is a mask by subscription number."""
+        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open."""
         for entry in list(self._queue.entries.values()):
             if entry.position in self._delivery_progress.flight:
                 continue

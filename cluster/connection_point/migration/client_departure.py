@@ -60,7 +60,7 @@ class ClientDeparture:
         self._going: dict[int, tuple[int, int]] = {}
         """By session number: (deadline in ms, share of MOVING_AT_ONCE) of the clients that are moving."""
         self._ended_by: tuple[int, set[int]] = (0, set())
-        """A cluster view's number (epoch), and the exit points that have reported the end of their traffic for it."""
+        """(cluster view number, the exit points that have sent all their notifications for that view)."""
         self._flushed: set[int] = set()
         """The sessions whose clients had moved away before the current change of the cluster view began."""
 
@@ -146,7 +146,7 @@ class ClientDeparture:
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
 
     def view_change(self) -> None:
-        """Note the clients that have moved away when a cluster view change begins. They may be closed after it."""
+        """Record which clients have moved away as a cluster view change begins; their sessions can close after it."""
         self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
         self.session_sender.view_change()
 
@@ -156,7 +156,7 @@ class ClientDeparture:
         self.session_sender.void()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:
-        """Note an exit point's end of traffic for a cluster view. After the last, release the clients that moved."""
+        """Record that an exit point has sent everything for a cluster view. Once all have, moved clients can go."""
         if self._ended_by[0] != epoch:
             self._ended_by = (epoch, set())
         ended = self._ended_by[1]

@@ -243,7 +243,7 @@ class SessionReceiver:
             self._answer(source, handover, message.client_id, "taken")
 
     def step(self) -> None:
-        """Confirm ("held") to the source each incoming session whose subscriptions are on disk and at the matchers."""
+        """Tell the sending connection point which incoming sessions now have their subscriptions stored and active."""
         for client_id, arrival in self._arrivals.items():
             session = arrival.session
             if arrival.held or self._membership.recovering or not session.subscriptions.in_force:

@@ -236,11 +236,11 @@ class SessionSender:
         self._flushes = self.all_held
 
     def void(self) -> None:
-        """Postpone the sessions' cutover, because a recovery has interrupted the cluster view change before it."""
+        """Postpone the handover of sessions, because a recovery interrupted the cluster view change it waits for."""
         self._flushes = False
 
     def flushed(self) -> None:
-        """Stop queueing for the sessions, if all were ready at their receivers before the finished view change."""
+        """After a cluster view change, start handing over the sessions if their receivers were ready before it."""
         if not self._flushes or not self.all_held:
             return
         self._flushes = False

@@ -57,7 +57,7 @@ class Initial:
         """All retained publications up to this (publisher, instance, sequence) have been processed."""
         self.asking = False
         self.live_has_gaps = False
-        """Whether live matching may have missed publications as `$name` values changed, so none may be skipped."""
+        """Whether the subscription may have missed live publications. If so, retained ones are never skipped."""
         self.parts: dict[int, PartialAnswer] = {}
         self._ended = False
         self._live_from: dict[Origin, int] = {}

@@ -161,12 +161,12 @@ class InitialDelivery:
         return origins
 
     def _came(self, session: Session) -> Callable[[tuple[str, int]], int]:
-        """Return a function from (publisher, instance) to the last sequence offered to the session as live traffic."""
+        """Return a lookup from (publisher, instance) to the last sequence number seen live for this session."""
         marks = session.queue.marks
         return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:
-        """Prune the deduplication state of a batch of sessions, sized by the time since the last call."""
+        """For the next few sessions, forget delivered retained publications that can no longer also arrive live."""
         for session in self._sweep.batch(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
@@ -179,7 +179,7 @@ class InitialDelivery:
 
 
 def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:
-    """Return the exact test for a filter with `$name` variables, because its search also finds near misses."""
+    """Return a predicate that rechecks search results against the client's `$name` values; None if not needed."""
     filters = session.context_filters
     return (
         None

@@ -51,7 +51,7 @@ SLOT_BITS = 11
 CLAIMED_AT_ONCE = 256
 POLL_MS = 1_000
 ASKED_AGAIN = 3
-"""How often an attempt to replace a retained publication restarts its query because of concurrent replacements."""
+"""The maximum number of times that peers are asked again about a key because its publication changed meanwhile."""
 NOBODY: Key = ("", 0, 0)
 """The placeholder publication id used when a key's retained publication is withdrawn rather than replaced."""
 
@@ -83,10 +83,10 @@ class Claim:
     writing: int = 0
     """The number of disk writes that must finish before the peers are asked to delete older versions."""
     is_late: bool = False
-    """Whether a key was replaced during the query, so that the permission check needs a new query."""
+    """Whether a peer replaced one of the retained publications meanwhile, so permissions must be checked again."""
     again: int = 0
     contested: set[str] = field(default_factory=set)
-    """The keys under which another connection point is claiming a later sequence of the same publisher."""
+    """The keys under which another connection point is about to retain a later publication from the same publisher."""
     is_paused: bool = False
     """Whether the attempt waits for a peer to finish with a later publication under the same key. It polls."""
 
@@ -410,7 +410,7 @@ class Replacing:
         return holder if holder is not None and holder.version > version else None
 
     def _beaten(self, claim: Claim, key: str, holder: KeyHolder) -> None:
-        """Handle a peer's higher version: drop the local publication, unless the same publisher sent it later."""
+        """Delete our publication if a peer's has a higher version, unless the same publisher sent ours later."""
         self._hear(holder.version)
         place, version = claim.keys[key], claim.decided[key]
         if version > holder.version or self._store.version(place) != version:

@@ -174,7 +174,7 @@ class ValidPublications:
             self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
 
     def begin(self, now_ms: int) -> None:
-        """Shift all expiry times at the first timer tick, because they were computed with the clock at 0."""
+        """Add the first timer tick's time to all expiry times, which until then were counted from 0."""
         self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
         for expires_ms, key in self._expiring:
             self._valid[key].expires_ms = expires_ms
@@ -238,7 +238,7 @@ class ValidPublications:
         self._save(key, valid)
 
     def forget(self, name: str, version: int, by: Key) -> None:
-        """Under the key `name`, remove any lower version, and earlier unversioned publications of `by`'s publisher."""
+        """Remove the publications under the key `name` that the publication `by`, with this version, supersedes."""
         holder = self._holders.get(name)
         if holder is not None and holder != by and self._valid[holder].version < version:
             self.remove(holder)
@@ -396,7 +396,7 @@ class ValidSearch:
         return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
 
     def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
-        """Evaluate the filter on up to `looks` publications; return the cost."""
+        """Test up to `looks` more publications against the filter. Return the number tested times `cost`."""
         count = 0
         self.waits = False
         for key, valid in store.entries(self.after, now_ms):

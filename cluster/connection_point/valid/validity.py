@@ -56,7 +56,7 @@ RETRY_MS = 1_000
 LOOKS = 200
 """How many retained publications one search step may scan with a small filter, at about 5 us each."""
 LOOKS_BYTES = 500
-"""For each multiple of this size in a filter, scanning a retained publication counts once more towards LOOKS."""
+"""A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 PIECE = 256
 PIECE_BYTES = 32 << 10
 """The payload size at which a batch of retained publications, for a search or a handover, is full."""
@@ -64,7 +64,7 @@ PIECE_LOOKS = 20_000
 """The number of retained publications scanned after which a page of results is sent even if it is not full."""
 WITHDRAWALS_IN_FLIGHT = 1024
 AUTHORISED_AT_ONCE = 16
-"""Maximum keys replaced at once if the publisher's permission must be checked, as replies then include payloads."""
+"""The maximum number of retained publications replaced in one request if the publisher's permission is checked."""
 
 SendTo = Callable[[int, AboutValid], None]
 Asker = tuple[int, int]

@@ -108,7 +108,7 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
 
 def joined(chunks: list[Chunk]) -> Chunk:
-    """Concatenate batches of notifications in order, merging their tables of origins (`runs`)."""
+    """Concatenate batches of notifications, in order, into one batch."""
     if len(chunks) == 1:
         return chunks[0]
     places: dict[tuple[str, int, int], int] = {}

@@ -25,7 +25,7 @@ from cluster.wire.columns import UINT32, pack, unpack
 Key = tuple[str, Any]
 """An attribute name, and its value as normalised by `same_value`."""
 Claims = list[tuple[Key, bytes]]
-"""The (attribute, value) keys of a notification, each with the packed numbers of the subscriptions conflating by it."""
+"""A notification's (attribute, value) pairs, each with the subscriptions that keep only the latest for that pair."""
 
 READERS_PER_CLIENT = 4
 """The maximum number of single-attribute decoders per client; further attributes need a full decode.

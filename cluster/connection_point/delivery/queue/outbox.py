@@ -210,7 +210,7 @@ class Outbox(SessionQueue):
         return self._messages > self._queue_messages or self._bytes > self._queue_bytes
 
     def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
-        """Split a chunk by overflow policy into (policy rank, part, conflates). Conflating parts are single rows."""
+        """Split a chunk into parts with one overflow policy each: (policy rank, part, whether it is latest_per_key)."""
         if self._only_block:
             return ((_BLOCK, chunk, False),)
         known, mask = len(self._strictness), self._strictness
@@ -445,7 +445,7 @@ class Outbox(SessionQueue):
         return size <= self.flight.free_bytes and RUN_NAME_BYTES * runs <= self._frame_bytes
 
     def sift(self, sieve: Callable[[Chunk], Chunk] | None) -> None:
-        """Filter the currently queued notifications through `sieve` before sending. Removed ones are not drops."""
+        """Apply `sieve` to the notifications queued so far as they are sent. Removals are not reported as drops."""
         self._sieve, self._sifted_upto, self._sifted = sieve, self._pushed, None
 
     def _sift(self, entry: _QueuedStretch, sieve: Callable[[Chunk], Chunk]) -> bool:
