@@ -71,7 +71,7 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
 
 
 def _without_carried(filter: str) -> str:
-    """Remove the never-true last branch (`or not true and ...`) in which a filter carries MQTT subscription options.
+    """Remove the MQTT subscription options that are stored in a filter as a final `or` branch that never matches.
 
     A persistent MQTT session stores its subscription options in that branch (`mqtt/subscribing.py`), and they must not
     prevent it from sharing rule state with other subscribers.
@@ -143,8 +143,8 @@ def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
 
 
 def subscription_text(definition: Definition) -> str:
-    """Return the subscription that feeds a named rule: its filter, narrowed by its receive permission and by the rules
-    whose results it consumes, followed by the rule.
+    """Return the subscription text, `<filter> then <rule>`, that runs a named rule. The filter is restricted to what
+    the rule is permitted to receive and, if it consumes other rules' results, to those results.
     """
     return f"{text_of(_narrowed(definition))} then {definition.rule}"
 
@@ -200,7 +200,7 @@ def _per_attributes(rule: str) -> frozenset[str]:
 
 
 def scope_of(receives: str) -> str:
-    """Return the tag on a named rule's results that identifies the receive permission under which the rule runs."""
+    """Return the tag that marks a rule's results with the permission it ran under: a hash, unless unrestricted."""
     return UNRESTRICTED if receives == UNRESTRICTED else digest(receives.encode())
 
 

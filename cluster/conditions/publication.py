@@ -32,7 +32,7 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
 from cluster.wire.results import KEY_PREFIX, PER_ATTRIBUTE, STATE_NOTICES, fact_attributes, per_text, reserved_names
 
 REPLACES = {"left": "entered", "back": "silent", "urgent": "reading"}
-"""Maps a result type to the type whose retained publication it replaces."""
+"""Which retained result a new one replaces. For example, an alarm's end ("left") replaces its start ("entered")."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _encode = msgspec.msgpack.Encoder().encode

@@ -26,7 +26,7 @@ from cluster.wire import columns, frames
 from cluster.wire.columns import UINT32, UINT64
 
 OF_READINGS, OF_RESULTS = 0, 1
-"""The id of a named rule's subscription. It tells a restored session whether the input is readings or rule results."""
+"""The subscription id that a named rule uses: 0 if its input is readings, 1 if it is other rules' results."""
 TIME_BITS: Final = 36
 FRAME_RESULTS: Final = 64
 FRAME_BYTES: Final = 32 << 10

@@ -264,7 +264,7 @@ def _new(function: RowFunction) -> Accumulator:
 
 
 def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
-    """Compile `or` (decisive=True) or `and` (decisive=False). The first operand equal to `decisive` short-circuits."""
+    """Compile an `or`, which stops at the first true operand, or (if not `decisive`) an `and`, at the first false."""
 
     def joined(attributes: Attributes, memory: Memory) -> bool | None:
         result: bool | None = not decisive

@@ -127,7 +127,7 @@ class Fold:
         """Changes that are not yet persisted; None if the rule is not durable."""
         self._is_full = False
         self._timers: list[tuple[int, Key]] = []
-        """A heap of (due time, key). Entries not in `_scheduled` are stale. An entry may be early, but never late."""
+        """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
         self._waiting: list[tuple[int, str, int, int, Arrival, dict[str, Any], bool]] = []
         """For a rule with the `ordered` option: a heap of the readings buffered until the clock reaches them."""

@@ -37,7 +37,7 @@ _TOKEN = re.compile(
 
 
 def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
-    """Tokenise a rule. The list ends with an `end` token, or with an `error` and a `limit` token.
+    """Split a rule's text into tokens. Invalid text yields an `error` token, which the parser reports.
 
     Raises:
         FilterError: The text exceeds the size limit.

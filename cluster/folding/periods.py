@@ -25,7 +25,7 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
     held: dict[str, dict[int, Arrival]] = msgspec.field(default_factory=dict)
     """The buffered readings, by publisher and then by arrival index."""
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
-    """Where the buffered reading for each value of the `latest` option's attribute is: (publisher, arrival index)."""
+    """With `latest station`, for example, maps each station to its buffered reading: (publisher, arrival index)."""
     next_place: int = 0
     count: int = 0
     bytes: int = 0
@@ -69,7 +69,7 @@ class PeriodRule(Rule):
         return []
 
     def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
-        """Drop the buffered reading that a new one supersedes: it has the same value (or none) for `latest`."""
+        """Drop the buffered reading that a new one supersedes: with `latest station`, the one from the same station."""
         key = key_of_values((name,))
         before = row.places.get(key)
         if before is not None:

@@ -36,9 +36,9 @@ class Candidate(msgspec.Struct, array_like=True):
     outranked: int = 0
     """The number of newer readings that rank at least as high as this one. Unused with the `distinct` option."""
     name: Key = b""
-    """This reading's encoded value of the attribute that the rule's `distinct` option names."""
+    """With `distinct station`, for example, this reading's station, encoded as bytes."""
     outranked_by: set[Key] = msgspec.field(default_factory=set)
-    """The values that newer readings of at least this rank have for the attribute in the `distinct` option."""
+    """With `distinct station`, for example, the stations that have a newer reading ranked at least this high."""
 
 
 _score = attrgetter("score")
@@ -98,7 +98,7 @@ class TopRule(Rule):
         return self._emit_new(row, at_us) if place < self._top or self._distinct is not None else []
 
     def _remains(self, one: Candidate, new: Candidate) -> bool:
-        """Record that `new` ranks at least as high as `one`, and return whether `one` can still reach the top k."""
+        """Note that a `new` reading ties or beats the stored reading `one`. Return whether `one` can still be top k."""
         if self._distinct is None:
             one.outranked += 1
             return one.outranked < self._top

@@ -25,7 +25,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
 
     older_times: list[int] = msgspec.field(default_factory=list)
     older: list[Number] = msgspec.field(default_factory=list)
-    """The queue's older stack, oldest last. Each entry aggregates its value and all newer values in this stack."""
+    """The window's older part, oldest last. Entry i is the sum, minimum or maximum of this part's values 0 to i."""
     newer_times: list[int] = msgspec.field(default_factory=list)
     newer: list[Number] = msgspec.field(default_factory=list)
     """The window's recently added values, newest last: the newer stack of a two-stack queue."""

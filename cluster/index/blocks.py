@@ -45,7 +45,7 @@ from cluster.index.machine import (
 from cluster.index.structures import B_CAPACITY, B_COUNT, B_ITEMS, B_RESIDUE, CODES_BYTES, FAN
 
 _DENSE = 16
-"""The whole match bitmap is scanned if one R-tree leaf's matches, times this, exceed the number of bitmap sections.
+"""The whole match bitmap is scanned once an R-tree leaf yields more than one match per this many sections of it.
 
 With 48, the geofence workload spent 40 % of its time scanning 400 leaves for 20 hits.
 """

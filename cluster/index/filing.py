@@ -205,7 +205,7 @@ def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
 
 @compiled
 def _plan(m: int, record: int) -> None:
-    """Copy a conjunction's predicates and ranges to the scratch area S_PLAN, and hash its shape into a signature."""
+    """Copy a conjunction's tests to the scratch area S_PLAN, and hash them, ignoring the values of range bounds."""
     plan = m + S_PLAN
     predicates = 0
     ranges = 0
@@ -248,7 +248,7 @@ def _plan(m: int, record: int) -> None:
 
 @compiled
 def _counter(m: int) -> int:
-    """Return the address of the counter of conjunctions with the same shape as the one being indexed."""
+    """Return the address that counts conjunctions equal to the one being indexed, apart from their range bounds."""
     return m + COUNTERS + 4 * (load64(m + S_PLAN + _SIGNATURE) & (_COUNTERS - 1))
 
 
@@ -449,7 +449,7 @@ def _enter(m: int, conjunction: int) -> None:
 
 @compiled
 def unfile(m: int, conjunction: int) -> None:
-    """Remove a conjunction from its R-tree, and decrement the count of conjunctions with the same shape."""
+    """Remove a conjunction from its R-tree, and from the count of those that differ only in their range bounds."""
     _plan(m, load64(m + C_RECORD + 8 * conjunction))
     at = _counter(m)
     store32(at, load32(at) - 1)

@@ -73,7 +73,7 @@ _ALL_SLOTS = (1 << SLOTS) - 1
 
 @compiled
 def take_columns(m: int, words: int, columns: int) -> int:
-    """Prepare an R-tree search for 16 publications. Return a bitmask of those with a number for all its attributes."""
+    """Point the search at 16 publications' values. Return a bitmask of those with every number the tree tests."""
     slots = _ALL_SLOTS
     for column in range(columns):
         word = load64(words + 8 * column)
@@ -139,7 +139,7 @@ def search(m: int, root: int, height: int, words: int, columns: int, slots: int,
 
 @compiled
 def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole: int, payload: int) -> None:
-    """Record an R-tree leaf's matches. Publications in `whole` match every entry; those in `slots` are compared."""
+    """Record an R-tree leaf's matches. Publications in bitmask `slots` are tested; in `whole`, all entries match."""
     rest = slots | whole
     if rest & (rest - 1) == 0 or load32(leaf + B_CAPACITY) != FAN:
         while rest:
@@ -200,7 +200,7 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
 
 @compiled
 def _look_up(m: int) -> None:
-    """Find the subscriptions that matched in the previous R-tree leaf, and prefetch their words in O_MARKS."""
+    """Find the subscriptions behind the last R-tree leaf's matches, and prefetch the memory that will record them."""
     count = load64(m + _FOUND_COUNT)
     for index in range(count):
         word = load64(m + _FOUND_ENTRIES + 8 * index)
@@ -213,7 +213,7 @@ def _look_up(m: int) -> None:
 
 @compiled
 def _mark_looked_up(m: int) -> None:
-    """For each subscription that `_look_up` found, store the bitmask of the publications it matches in O_MARKS."""
+    """Record which of the 16 publications match each subscription that `_look_up` found, as a bitmask in O_MARKS."""
     for index in range(load64(m + _POSITIONS_COUNT)):
         word = load64(m + _FOUND_POSITIONS + 8 * index)
         at = m + O_MARKS + 2 * (word >> SLOTS)
@@ -283,7 +283,7 @@ def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
 
 @compiled
 def read_marks(m: int, size: int) -> None:
-    """Convert the per-subscription match masks (O_MARKS) to per-publication bitmaps, flagged for a full scan."""
+    """Convert the matches from one bitmask per subscription (O_MARKS) to one bitmap per publication."""
     if load64(m + _MARKED) == 0:
         return
     store64(m + _MARKED, 0)

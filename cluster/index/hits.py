@@ -77,8 +77,8 @@ class Hits:
         return self.subscription
 
     def head(self) -> int | bytes:
-        """Return the header (counts and array addresses) that compiled code reads these matches by, or its address. It
-        is valid while this object is alive.
+        """Return a C struct, as bytes or as its address, that gives compiled code the number of matches and the
+        addresses of their arrays. It is valid while this object is alive.
         """
         return struct.pack("<4q", self.count, self.run_count, address(self.subscription), address(self.runs))
 
@@ -94,7 +94,7 @@ class Found(Hits):
     """
 
     def __init__(self, memory: Memory, capacity: int) -> None:
-        """Wrap the output of `search.match`: a header, `capacity` words for subscription ids, then client rows."""
+        """Wrap the memory that `search.match` wrote its matches to, which has room for `capacity` subscription ids."""
         self._memory = memory
         self._capacity = capacity
         self.count, self.run_count, _, _, *self.stopped = memory.words[:HEAD].tolist()

@@ -15,7 +15,7 @@ _FORGOTTEN_MAX = 32
 
 @compiled
 def take(m: int, highest: int, free: int, nexts: int, befores: int) -> int:
-    """Allocate an id. `highest` and `free` are header offsets; `nexts` and `befores` are the free list's tables."""
+    """Allocate an id: reuse one from the free list, or else take the next after the highest so far."""
     number = load64(m + free)
     if number == 0:
         number = load64(m + highest) + 1
@@ -42,7 +42,7 @@ def give_back(m: int, highest: int, free: int, nexts: int, befores: int, number:
 
 @compiled
 def forget(m: int, highest: int, free: int, nexts: int, befores: int, most: int) -> bool:
-    """Drop up to `most` free ids from the top of the range, and return whether there may be more."""
+    """Lower the highest allocated id while that id is free, at most `most` times. Return whether more may remain."""
     for _ in range(most):
         last = load64(m + highest)
         if last == 0 or not load32(m + nexts + 4 * last) & _FREE:

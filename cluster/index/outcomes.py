@@ -1,4 +1,4 @@
-"""Result codes of `packing.pack`, which parses a filter's encoded normal form."""
+"""Result codes of `packing.pack`, which parses an encoded filter for the index."""
 
 from __future__ import annotations
 

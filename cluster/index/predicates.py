@@ -79,7 +79,7 @@ _FREED = 0xFFFFFFFF  # the reference count that marks a freed attribute
 
 @compiled
 def canonical(kind: int, bits: int) -> tuple[int, int]:
-    """Normalise (kind, bits) by converting whole doubles to integers, so that equal numbers are identical."""
+    """Convert a whole double such as 3.0 to an integer, so that it equals 3. A value is a type code and 64 bits."""
     if kind != DOUBLE:
         return kind, bits
     number = double_of(bits)
@@ -231,7 +231,7 @@ def find_equal(m: int, attribute: int, kind: int, bits: int, text_hash: int, add
 def add_predicate(
     m: int, type_: int, kind: int, attribute: int, bits: int, address: int, length: int, has_body: bool
 ) -> int:
-    """Find or create a predicate, increment its reference count, and return its id. `has_body` overrides `bits`."""
+    """Find or create a predicate, increment its reference count, and return its id."""
     if has_body:
         bits = hash_bytes(address, length, address + length)
     meta = type_ | kind << 8 | attribute << 16

@@ -208,7 +208,7 @@ def _count_leaf(m: int, slot: int, leaf: int) -> int:
 
 @compiled
 def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> int:
-    """Output the ids marked in one match bitmap section. Unlike `_read_leaf`, never write past the last one."""
+    """Output the subscription ids marked in one section of the match bitmap one by one, writing nothing beyond them."""
     base = m + O_SUBSCRIPTION + 8 * _LEAF * leaf
     for index in range(_LEAF // 64):
         word = m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index)

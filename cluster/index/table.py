@@ -92,7 +92,7 @@ def remove(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, it
 
 @compiled
 def rename(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, new: int) -> None:
-    """Change an item's id in its hash chain. The caller has already copied its `nexts` and `hashes` entries."""
+    """Change an item's id to `new` in its bucket's chain. The caller must first copy its link and hash to that id."""
     at = m + heads + 4 * bucket_of(load32(m + hashes + 4 * item), load64(m + cell))
     while load32(at) != item:
         at = m + nexts + 4 * load32(at)

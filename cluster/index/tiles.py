@@ -100,7 +100,7 @@ def key_columns(m: int, key: int) -> int:
 
 @compiled
 def key_others(m: int, key: int) -> int:
-    """Return the number of predicates in an R-tree's key, besides the one under which the tree is looked up."""
+    """Return how many predicates all conjunctions in an R-tree share, besides the one used to look the tree up."""
     return load32(m + key + KEY_COUNTS + 4)
 
 
@@ -336,7 +336,7 @@ def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
 
 @compiled
 def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
-    """Reallocate an R-tree node with another capacity. Return the old offset of the block that fills the gap, or 0."""
+    """Resize an R-tree node. If the allocator moves another block into its place, return its old offset, else 0."""
     cell = load64(m + node) & ~7
     cluster = load64(m + node + B_CLUSTER)
     new = _make_node(m, cluster, columns, capacity, cell, load64(m + node + B_PARENT))

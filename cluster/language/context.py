@@ -145,7 +145,7 @@ class OpenPredicate(msgspec.Struct, frozen=True):
     widens: bool
     """True if loosening the predicate makes the filter match more; False if it makes it match less (under `not`)."""
     unknown: Tree
-    """The constant, true or false, that replaces the predicate while a variable is unset. It acts like unknown."""
+    """The constant that replaces the predicate while a variable is unset: false, or true if it is negated."""
 
     def bound(self, context: Context) -> Tree:
         """Return this predicate with the client's variables substituted. Raises FilterError if a value is invalid for

@@ -23,14 +23,14 @@ def encode_normal(form: NormalForm) -> bytes:
 
 
 def encoded_disjunction(forms: list[bytes]) -> bytes:
-    """Join one or more encoded normal forms with `or`, without decoding their atoms."""
+    """Combine encoded filters into one that matches whatever any of them matches, without fully decoding them."""
     if len(forms) == 1:
         return forms[0]
     return _ENCODER.encode([conjunction for form in forms for conjunction in _CONJUNCTIONS.decode(form)])
 
 
 def decode_normal(data: bytes) -> NormalForm:
-    """Decode and validate a normal form. Raises CodecError for invalid bytes."""
+    """Decode and validate a filter in disjunctive normal form. Raises CodecError for invalid bytes."""
     try:
         form = _DECODER.decode(data)
         _check(form)

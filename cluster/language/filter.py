@@ -25,7 +25,7 @@ _GROWTH = 8
 
 
 class FilterCost(msgspec.Struct, frozen=True):
-    """The size of a filter's tree and normal form, which determines its cost in the matching index."""
+    """A filter's size, as written and as expanded to an OR of ANDs, which determines its cost in the index."""
 
     predicates: int
     depth: int
@@ -85,13 +85,13 @@ class Filter:
 
     @property
     def cost(self) -> FilterCost:
-        """The size of the tree and of the normal form."""
+        """The filter's size, as written and as expanded to an OR of ANDs."""
         predicates, depth = measure(self.tree)
         atoms = sum(map(len, self.normal_form))
         return FilterCost(predicates, depth, len(self.normal_form), atoms)
 
     def describe(self) -> str:
-        """Return the normal form as readable text, one conjunction per line."""
+        """Return the filter expanded to an OR of ANDs, as readable text with one AND clause per line."""
         return normal_form_text(self.normal_form)
 
     def matches(self, attributes: Mapping[str, object]) -> bool:

@@ -64,7 +64,7 @@ _UNTERMINATED = {'"': "a string", "'": "a string", "`": "a name"}
 
 
 def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
-    """Tokenise a filter. The list ends with an `end` token, or with an `error` and a `limit` token.
+    """Split a filter's text into tokens. Invalid text yields an `error` token, which the parser reports.
 
     Raises:
         FilterError: The text exceeds the size limit or is not valid Unicode.

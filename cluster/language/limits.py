@@ -19,9 +19,9 @@ class FilterLimits(msgspec.Struct, frozen=True):
     list_values: int = 256
     """Maximum number of values in one `in` list."""
     conjunctions: int = 1024
-    """Maximum number of conjunctions in the normal form."""
+    """Maximum number of AND clauses once the filter is expanded to an OR of ANDs."""
     normal_bytes: int = 512 * 1024
-    """Maximum size of the encoded normal form, which can repeat a long string in many conjunctions."""
+    """Maximum encoded size of the filter once expanded to an OR of ANDs, which can repeat a long string often."""
     name_bytes: int = 256
     """Maximum UTF-8 size of an attribute name."""
 

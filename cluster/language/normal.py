@@ -21,7 +21,7 @@ ANY_KIND = 31
 
 
 class Atom(msgspec.Struct, frozen=True, array_like=True, tag_field="atom"):
-    """The smallest unit of a normal form: a two-valued test of one attribute (two for `Near`)."""
+    """The smallest unit of an expanded filter: a true-or-false test of one attribute (two for `Near`)."""
 
 
 class Kinds(Atom, frozen=True, array_like=True, tag="k"):
