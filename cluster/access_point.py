@@ -226,7 +226,7 @@ class AccessPoint:
         return all(view is None or view.access_points == (self._slot,) for view in (self._view, self._next))
 
     def _least_loaded(self, view: View, count: int) -> int:
-        """Pick the serving copy that has received the fewest publications, and add `count` to its load."""
+        """Pick the matcher replica set that has been sent the fewest publications, and add `count` to its total."""
         if tuple(self._copy_loads) != view.serving:
             self._copy_loads = dict.fromkeys(view.serving, 0)
         index = min(self._copy_loads, key=self._copy_loads.__getitem__)
@@ -444,7 +444,7 @@ def _joined(messages: list[Publications]) -> Publications:
 
 
 def _cut(message: Publications, ends: list[int]) -> list[Publications]:
-    """Split a batch at the indices `ends` into its per-client runs. The last index is the number of runs."""
+    """Split a batch into smaller ones. Each ends just before the entry of `message.runs` at an index in `ends`."""
     if len(ends) == 1:
         return [message]
     firsts = list(accumulate([run.count for run in message.runs], initial=0))

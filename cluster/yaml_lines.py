@@ -34,7 +34,7 @@ CLOCK: Final = r"(?:(\d+):)?(\d+):([0-5]\d(?:\.\d+)?)"
 """Matches MM:SS or HH:MM:SS."""
 DURATION: Final = r"\d+(\.\d+)?\s*(ms|min|[smhdw])(\s*\d+(\.\d+)?\s*(ms|min|[smhdw]))*"
 NODES: Final = 20_000
-"""Maximum values per document, raised to one per four bytes for large files. Stops exponential alias expansion."""
+"""The most values in a small document, to stop exponential alias expansion. A large one may have one per 4 bytes."""
 
 
 class Lines:

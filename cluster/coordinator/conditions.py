@@ -47,7 +47,7 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
 
 
 class AwaitedChange(NamedTuple):
-    """A request to change a condition, answered once all connection points have applied list `version` and it runs."""
+    """A request to change a condition, whose reply waits until the change has taken effect at all connection points."""
 
     peer: Peer
     incarnation: int

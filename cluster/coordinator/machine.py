@@ -138,7 +138,7 @@ class Coordinator:
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
-        """The pid and incarnation of the coordinator and its standby. The hosting actor sets this and the next two."""
+        """The pids and start numbers of the coordinator and its standby process, set by the hosting actor."""
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
 

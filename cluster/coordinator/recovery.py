@@ -101,7 +101,7 @@ class Recovery:
         return not self.waiting
 
     def rebuild(self) -> list[Instruction]:
-        """Start the REBUILDING phase: ask connection points and writing exit points to restore the lost state."""
+        """Ask connection points to resend their subscriptions, and exit points to reread any on-disk output."""
         assert self.view is not None, "nothing to rebuild for"
         writers = self.view.peers(EXIT_POINT) if self.writes else ()
         asked = (*self.view.peers(CONNECTION_POINT), *writers)

@@ -27,7 +27,7 @@ def _names_matchers(request: dict[str, Any]) -> bool:
 
 
 def _serving_only(target: Target, view: View) -> Target:
-    """Return the scaling target with only the matchers that already serve traffic, omitting replicas being filled."""
+    """Return the scaling target without the matchers that are still loading subscriptions and get no traffic yet."""
     grid = view.serving_matchers
     return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 

@@ -56,7 +56,7 @@ def slots_of(view: View) -> Slots:
 
 
 def target_of(view: View) -> Target:
-    """Return the scaling target that keeps all processes of the view. After an abort, replica sets may be unequal."""
+    """Return the scaling target that leaves the cluster as it is in this view."""
     grid: Grid = []
     unplaced = set(view.matchers)
     for copy in (*(view.copies[index] for index in view.serving), *view.copies):
@@ -158,7 +158,7 @@ def next_view(
 
 
 def _spread(before: Column, after: Column) -> list[int]:
-    """Return the key groups that change matcher, ordered so that any prefix loads senders and receivers evenly."""
+    """Return the key groups to move, interleaved so that each scaling step spreads its work over the matchers."""
     differs = before != after
     groups = np.flatnonzero(differs.any(axis=0))
     copies = differs.argmax(axis=0)[groups]

@@ -73,11 +73,11 @@ class Publisher:
     follower: int | None = None
     """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
-    """The last sequence number that the matched output covers, or -1. Later ones up to `released` had no match."""
+    """The publisher's last sequence number recorded in the on-disk output, or -1. Later ones so far had no match."""
     refused: array[int] = field(default_factory=lambda: array("Q"))
     """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1
-    """The first sequence number seen from this publisher. Earlier outcomes were lost in a recovery, or evicted."""
+    """The first sequence number seen from this publisher. Whether earlier ones were rejected is unknown."""
 
     def rejected(self, run: Run, duplicates: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
         """Return (sequence number, reason) for each rejected publication in `run`, given the matchers' rejections.

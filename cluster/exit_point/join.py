@@ -23,7 +23,7 @@ from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Resul
 from cluster.wire.columns import U32, Column, pick, ranges, starts, u32
 
 SHARED_FROM = 0.5
-"""Connection points share one payload table if each gets at least this many notifications per publication."""
+"""Send all connection points the same payloads if each gets at least this many notifications per publication."""
 _I64 = np.dtype("<i8")
 
 
@@ -42,7 +42,7 @@ Joined = tuple[dict[int, int], list[Part]]
 
 
 class _Rows(NamedTuple):
-    """Matches as columns, with a row per publication and client. A row has `matches` subscriptions in `numbers`."""
+    """A table with a row per publication and receiving client. `matches` counts the row's matching subscriptions."""
 
     place: Column
     client: Column
@@ -105,7 +105,7 @@ class _Publications:
         return u32(self._lengths)[self._source[places]]
 
     def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
-        """Return the joined payloads for each segment (see `bounds`) of the ascending batch positions `places`."""
+        """Return the payloads at the batch positions `places`, concatenated into one piece per range in `bounds`."""
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)
@@ -149,7 +149,7 @@ def _merged(rows: _Rows) -> _Rows:
 
 
 def _bounds(differs: Column) -> Column:
-    """Return the start of each segment of equal rows, then the row count. `differs` compares adjacent rows."""
+    """Return the indexes that bound each stretch of equal rows. `differs[i]` says whether rows i and i + 1 differ."""
     edges = np.empty(len(differs) + 2, np.bool_)
     edges[0] = edges[-1] = True
     edges[1:-1] = differs
@@ -203,7 +203,7 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
 def _tables(
     batch: _Publications, places: Column, bounds: Column, run_count: int
 ) -> list[tuple[list[int], tuple[bytes, bytes, bytes, bytes]]]:
-    """Build the table of publications for a Deliver message from each segment of the batch positions `places`."""
+    """Build the publication fields of Deliver messages. `bounds` splits the batch positions `places` by message."""
     runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
     used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(

@@ -376,7 +376,7 @@ class ExitPoint:
                         self._settle(key, publisher)
 
     def _rebuild(self, epoch: int) -> None:
-        """After a crash, read from the matched output how far each publisher was written. No one is writing now."""
+        """After a crash, read each publisher's last written sequence number from the on-disk output, if any."""
         if epoch != self._since:
             return
         if self._written is None:

@@ -29,7 +29,7 @@ class WrittenMarks:
     def __init__(self, upto: Mapping[Key, int] | None = None) -> None:
         self.upto: OrderedDict[Key, int] = OrderedDict(upto or {})
         self.unmatched: dict[Key, Ranges] = {}
-        """Per publisher, the sequence numbers up to its watermark that had no match and may be retransmitted."""
+        """Per publisher, the sequence numbers that matched nothing. Their retransmissions are not delivered."""
 
     def __len__(self) -> int:
         return len(self.upto)

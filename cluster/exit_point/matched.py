@@ -40,7 +40,7 @@ class HitColumns(Protocol):
 
 
 Found = dict[int, tuple[bytes, dict[int, bytes]]]
-"""Batch position -> (payload, client -> matching subscription numbers as uint32). Unmatched rows have no clients."""
+"""Maps a publication's position in its batch to its payload and each client's matching subscription numbers."""
 
 
 def merge(answers: Sequence[HitColumns]) -> Found:

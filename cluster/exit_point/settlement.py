@@ -107,7 +107,7 @@ class Settlement:
         handover: Handover | None,
         out: list[Instruction],
     ) -> None:
-        """Acknowledge `runs` runs of publications to the publisher's connection point, or to its new exit point."""
+        """Queue an acknowledgement for the publisher's connection point or, if it has moved, its new exit point."""
         if publisher.follower is None:
             acknowledgements, outcomes = self.acknowledgements[slot_of(last.client)]
             acknowledgements.append((last.client, last.last, rejected))

@@ -22,7 +22,7 @@ from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
 
 NOTIFICATIONS_MAX = 256
 MERGED_MAX = 100
-"""The notification counts above which numpy is faster. MERGED_MAX applies to results that need merging."""
+"""Above this many notifications in a batch, numpy merges the matchers' results faster than plain Python."""
 
 _count = attrgetter("count")
 
@@ -75,7 +75,7 @@ def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: di
 
 
 def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:
-    """For the publications at `places`, return their count per run, and their packed run indexes and sequences."""
+    """Return the publications at these batch positions as (count per publisher run, run indexes, sequence numbers)."""
     if sum(map(_count, runs)) == len(runs):
         sequences = [runs[place].first_sequence for place in places]
         return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)
@@ -92,7 +92,7 @@ def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes,
 
 
 def _by_client(hits: Result, clients: list[int]) -> tuple[bytes, bytes, bytes, bytes, bytes]:
-    """Regroup one matcher's matches by client, as the Deliver message's fields `sessions` to `numbers`."""
+    """Regroup one matcher's matches by client instead of by publication, as packed arrays for a Deliver message."""
     if clients.count(clients[0]) == len(clients):
         session, count = pack(UINT32, [clients[0] & SESSION_MASK]), pack(UINT32, [len(clients)])
         return session, count, pack(UINT32, range(len(clients))), hits.matches, hits.numbers

@@ -114,7 +114,7 @@ class Written:
         return AppendOutput(self._number, Matched(epoch, rows, kept, hits_of(answers)), sync)
 
     def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
-        """Extend `skips` over the publications written before a crash, and return how many rows that excludes."""
+        """Add the publications already written before a crash to the counts in `skips`. Return the rows thus saved."""
         rows = first = 0
         for at, run in enumerate(runs):
             key = (run.publisher, run.instance)

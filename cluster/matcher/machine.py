@@ -87,9 +87,9 @@ if TYPE_CHECKING:
 
 SWEEP_ENTRIES = 100
 SWEEP_US = 9
-"""How many no longer owned subscriptions are removed per work step, and the approximate microseconds for each."""
+"""The approximate time, in microseconds, to remove one subscription from the index."""
 SWEEP_BYTES = 300
-"""In the budget for removing stale subscriptions, one counts extra for each this many bytes of its filter."""
+"""When removals from the index are rationed, each this many bytes of a filter count as one more subscription."""
 TICK_ENTRIES = 200
 """How many no longer owned subscriptions are removed per clock tick: 4,000 per second, or about 3 % of a core."""
 

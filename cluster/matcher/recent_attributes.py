@@ -16,14 +16,14 @@ from cluster.wire.content import CONTENT, take_content
 ALL = 1024
 PER_BATCH = 8
 STEP_LEAST = 64
-"""Minimum sampling stride in batches larger than PER_BATCH. At least one publication per batch is sampled."""
+"""In a large batch, sample at most one in this many publications."""
 HALF = 1 << 13
 
 _decode = msgspec.msgpack.Decoder(dict[str, object]).decode
 
 
 class RecentAttributes:
-    """One matcher's sample of recent attribute names and types, kept in two generations of HALF publications."""
+    """The attribute names and types in one matcher's sample of recent publications. Old samples are forgotten."""
 
     def __init__(self) -> None:
         self._present = Seen()

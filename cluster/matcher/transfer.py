@@ -55,7 +55,7 @@ SEND_US = 3
 SEND_BYTES_PER_US = 100
 TAKE_US = 7
 TAKE_BYTES_PER_US = 10
-"""Measured cost of sending (SEND_*) and applying (TAKE_*) a subscription: a fixed time plus a time per byte."""
+"""Estimated cost of moving a subscription: *_US microseconds, plus one for every *_BYTES_PER_US bytes."""
 WINDOW_ENTRIES = 4096
 ACK_ENTRIES = 256
 """A matcher acknowledges received subscriptions in batches of this size, as each ack costs as much as ten of them."""

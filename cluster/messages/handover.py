@@ -17,9 +17,9 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     frozen: bool
     """Whether the sender has stopped accepting notifications for the session."""
     after: int
-    """The position in the session's notification queue after which the receiver numbers new notifications."""
+    """The receiving connection point numbers the session's new notifications from just after this queue position."""
     subscriptions: list[tuple[int, str, str, bytes]]
-    """(number, filter, policy, normal form) of each subscription."""
+    """(number, filter text, slow-consumer policy, encoded filter) of each subscription."""
     context: dict[str, bool | int | float | str] = {}
     """The client's context: the values of the `$name` variables in its subscriptions' filters."""
 

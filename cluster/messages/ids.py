@@ -19,7 +19,7 @@ SESSION_BITS = 32
 """Bits of a client key that hold the session number. The connection point's slot is in the higher bits."""
 SESSION_MASK = (1 << SESSION_BITS) - 1
 NUMBER_BITS = 40
-"""Bits available to one process, until it restarts, for numbering subscription changes, deliveries and queries."""
+"""Bits of a request id that hold a process's own counter. The process's start number is in the higher bits."""
 
 CONNECTION_POINT = "connection_point"
 ACCESS_POINT = "access_point"

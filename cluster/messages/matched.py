@@ -29,12 +29,12 @@ class MatchedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
     time_us: int
     published_us: int
     since: int = 0
-    """Publications from this sequence number until `first_sequence` had no match, so no record. 0 if unknown."""
+    """The start of the unmatched, and so unrecorded, sequence numbers just before `first_sequence`. 0 if unknown."""
     settled: int = 0
 
 
 class Matched(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One batch's publications and their matches, in delivery order. `rows` counts those to store, at least 1."""
+    """One record of the on-disk output: a batch's publications and matches. `rows` counts the publications stored."""
 
     epoch: int
     rows: int

@@ -58,7 +58,7 @@ class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc
     exit_points: list[int]
     """For each entry of `runs` (one publisher's publications), the slot of the exit point that gets its results."""
     exit_sequences: list[int]
-    """For each entry of `runs`, its first number in the gapless sequence from this access point to its exit point."""
+    """For each entry of `runs`, its first publication's number. The exit point restores the order by these numbers."""
     lengths: bytes
     payload: bytes
     copy: int = 0

@@ -47,7 +47,7 @@ class Rebuilt(Message, frozen=True, array_like=True, tag=72, gc=False):
 
 
 class Renew(Message, frozen=True, array_like=True, tag=73, gc=False):
-    """Connection point to access point, after a crash recovery: ignore its earlier messages, which it will resend."""
+    """Connection point to access point, after a crash recovery: ignore what I sent before this, as I will resend it."""
 
     epoch: int
 

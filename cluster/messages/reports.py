@@ -23,7 +23,7 @@ class Report(Message, frozen=True, array_like=True, tag=92, gc=False):
     histograms: dict[str, list[int]]
     """Each histogram's bucket counts, followed by its sum in microseconds."""
     lanes: list[tuple[str, int, int, int]]
-    """The lowest backlog to each peer process in the interval: (layer, slot, unacknowledged messages, bytes)."""
+    """Per peer process, the smallest send backlog since the last report: (layer, slot, messages, bytes)."""
     match_ns: tuple[int, int] | None
     """The minimum and maximum matching time per publication in this interval, or None without publications."""
     busiest: list[tuple[int, int]] = msgspec.field(default_factory=list)

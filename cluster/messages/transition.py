@@ -43,11 +43,11 @@ class Begin(Message, frozen=True, array_like=True, tag=42, gc=False):
 
     epoch: int
     park: bool
-    """Whether access points buffer subscription changes and new-view publications until the view change ends."""
+    """Whether access points pause subscription changes, and traffic for the new view, until the view change ends."""
 
 
 class Mark(Message, frozen=True, array_like=True, tag=43, gc=False):
-    """Access point to all matchers, in band: later subscription changes go to both their old and their new owner."""
+    """Access point to all matchers: from here on, a moving subscription's changes go to its old and new matcher."""
 
     epoch: int
 

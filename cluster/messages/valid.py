@@ -45,7 +45,7 @@ class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """The cursor for the next page, unless `ended` is set."""
     ended: bool
     floor: int = 0
-    """Each keyed publication of the sender with a version below this has replaced the older ones with its key."""
+    """If a retained publication of the sender has a version below this, older ones with its key are already deleted."""
 
 
 class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
@@ -96,7 +96,7 @@ class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
     keys: list[str]
     payloads: bool
     places: list[tuple[str, int, int]] = []
-    """Per key: the (publisher, instance, sequence) of the publication to be retained under it. Empty in a migration."""
+    """Per key, the (publisher, instance, sequence) of the publication that the asker wants to retain, if any."""
 
 
 class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=16, gc=False):
@@ -108,15 +108,15 @@ class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     version: int
     holders: list[tuple[str, KeyHolder]]
     contested: list[str] = []
-    """The keys under which the sender is about to retain a later publication from the same publisher."""
+    """The requested keys under which the replier is itself about to retain a newer publication of that publisher."""
 
 
 class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
-    """Delete the publications retained under these keys, if their version is lower than that of the replacement."""
+    """Announces new retained publications by key, so that the receiver deletes its older ones with those keys."""
 
     query: int
     claims: list[tuple[str, int, str, int, int]]
-    """(key, version, publisher, instance, sequence) of each replacement. A deletion ends in ("", 0, 0)."""
+    """(key, version, publisher, instance, sequence) of each new publication; (key, version, "", 0, 0) clears a key."""
 
 
 class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):

@@ -89,7 +89,7 @@ def arrange(before: bytes, grid: Grid) -> bytes:
 
 
 def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int]) -> bytes:
-    """Partition a replica set's `slots` like `model`, giving each matcher the partition it already holds most of."""
+    """Divide the key groups among the matchers `slots` as the replica set `model` does, moving few groups."""
     pairs, counts = np.unique(model.astype(np.int64) << 16 | start, return_counts=True)
     free = dict.fromkeys(slots)
     counterparts: dict[int, int] = {}
