@@ -46,9 +46,9 @@ PLURALS: Final = {layer: f"{layer}s" for layer in LAYERS}
 
 
 class ResizeRequest(msgspec.Struct, frozen=True):
-    """An idempotent instruction to ask the coordinator for new sizes. Layers that are not listed keep their size.
+    """A request to the coordinator for new layer sizes. Unlisted layers keep their size. It is safe to repeat.
 
-    The shell reports the outcome through `Controller.accepted`, `refused` and `ended`.
+    The caller reports the outcome through `Controller.accepted`, `refused` and `ended`.
     """
 
     sizes: dict[str, int]
@@ -123,7 +123,7 @@ class Controller:
         decider.effectiveness.blocks.update(memory.blocks)
         self._apply()
         self._now_s: float | None = None
-        """Monotonic time: the Unix time of the first interval plus the lengths of all later intervals."""
+        """The autoscaler's clock in seconds. It starts at Unix time and advances by each metrics interval's length."""
         self._since_s = 0.0
         """Monotonic time of the first decision in the latest entry."""
         self._entries: deque[Entry] = deque(maxlen=KEPT)

@@ -241,9 +241,9 @@ class Decider:
         return ordered
 
     def _matured(self, now_s: float) -> bool:
-        """Return whether the last resize's effect can be measured: warm-up and a third of a look-back period passed.
+        """Return whether enough time has passed since the last resize to measure its effect.
 
-        A full period would be more accurate, but further growth has to wait for this measurement.
+        That is the warm-up plus a third of a look-back period. A full period would delay further growth.
         """
         if self._settled_s is None:
             return False

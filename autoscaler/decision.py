@@ -84,7 +84,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int
     layers: tuple[LayerDecision, ...] = ()
     targets: dict[str, int] = {}
-    """The new size of each layer that changes. Matchers are also listed if they only trade copies for partitions."""
+    """The new process count of each layer that changes. Matchers are also listed if their partition count changes."""
     strategy: str | None = None
     mode: str = "auto"
     held: str = ""
@@ -166,7 +166,7 @@ class Capacity(Protocol):
         ...
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate a matcher's time shares for matching and subscription changes. A rough guess, never None."""
+        """Estimate the fractions of time a matcher spends on matching and on subscription changes. Never None."""
         ...
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:

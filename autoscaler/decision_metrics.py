@@ -8,7 +8,7 @@ from autoscaler.decision import Decision
 from cluster.metrics.series import Values
 
 TOTAL = "decision"
-"""The `trigger` label of the desired-replicas series that shows the final decision, not one trigger's proposal."""
+"""In the metric of each trigger's proposed layer size, the `trigger` label that marks the final decision."""
 
 
 class DecisionMetrics:

@@ -107,10 +107,10 @@ class Bounds(NamedTuple):
 
 
 def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
-    """Return the grids (partitions x copies) with the best capacity for their size (upper convex hull), smallest first.
+    """Return the matcher grids (partitions x copies) that give the most capacity for their size, smallest first.
 
-    A grid below the hull, such as 3 x 1 between 2 x 1 and 2 x 2, would move subscriptions for a small gain, and the
-    next scale-out would move them back. `work` maps a partition count to a matcher's work.
+    They form the upper convex hull of capacity over size. A grid below it, such as 3 x 1 between 2 x 1 and 2 x 2, would
+    move subscriptions for a small gain, only to move them back later. `work` gives a matcher's work by partitions.
     """
     best: dict[int, tuple[float, int]] = {}
     for partitions, counts in bounds.shapes():
@@ -134,9 +134,9 @@ def efficient_grids(bounds: Bounds, work: Callable[[int], Work]) -> list[Grid]:
 
 @dataclass(frozen=True)
 class Ladder:
-    """The process counts that a layer may have: its current `size`, and that of each partitions x copies grid.
+    """The process counts that a layer may be resized to, with methods for rounding to them.
 
-    Without grids, every size is allowed. Only the matcher layer has grids.
+    Matchers may have their current `size` or the size of one of the `grids`. Other layers have no grids, so any size.
     """
 
     size: int
@@ -153,7 +153,7 @@ class Ladder:
         return self._sizes[max(bisect_right(self._sizes, wanted) - 1, 0)] if self.grids else wanted
 
     def away(self, wanted: int) -> int:
-        """Round `wanted` to an allowed size, away from the current one, so that a rate limit still allows one step."""
+        """Round `wanted` to an allowed size: up if the layer is growing, and down if it is shrinking."""
         return self.up(wanted) if wanted >= self.size else self.down(wanted)
 
     def between(self, low: int, high: int) -> Sequence[int]:

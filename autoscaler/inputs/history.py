@@ -23,7 +23,7 @@ FRESH: Final = 2
 
 
 SURGE: Final = 1.5
-"""The load is surging if the last FRESH publication rates are all at least this multiple of the mean rate."""
+"""The load is surging if the publication rate of each of the last FRESH intervals is this many times the mean."""
 STEADY: Final = 30
 """Length of the long-term average of each process's utilisation, in look-back periods."""
 

@@ -36,7 +36,7 @@ NOISE_SHARE = 0.05
 """The assumed standard deviation of a measured utilisation is NOISE_FLOOR + NOISE_SHARE * that utilisation."""
 
 OVERLOAD_NOISE = 0.2
-"""The assumed standard deviation of the busy fraction of an overloaded layer, whose batches are unusually large."""
+"""The measurement noise (standard deviation) assumed for the utilisation of an overloaded layer."""
 
 LEAST_RATE = 1.0
 """Intervals with fewer publications and subscription changes per second than this are too idle to train the model."""
@@ -219,7 +219,7 @@ class CapacityModel:
         return sum(term * value for term, value in zip(row, self._fits[layer].solve(), strict=False))
 
     def work(self, partitions: int, load: Load) -> Work:
-        """Predict a matcher's time shares for matching and subscription changes, with one copy per partition."""
+        """Predict the fractions of time a partition's only matcher spends on matching and on subscription changes."""
         sizes, rate = {MATCHER: partitions}, load.publications_per_s
         matching = rate * self.seconds(MATCHER, sizes, load._replace(changes_per_s=0.0))
         return Work(matching, rate * self.seconds(MATCHER, sizes, load) - matching)

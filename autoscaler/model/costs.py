@@ -39,7 +39,7 @@ from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 WAKES: Final = 1000.0
-"""The publication rate at which half of the publications arrive while the process is awake, saving a wake-up."""
+"""Publications per second at which half of them find a broker process idle, and so cost it a wake-up."""
 
 Sizes = Mapping[str, int]
 """The process count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
@@ -63,7 +63,7 @@ PRIOR: Final[Coefficients] = {
 
 SPREAD: Final = 30.0
 WAKE_SPREAD: Final = 2.0
-"""Relative standard deviations of the default cost coefficients, for processing and for waking from idle.
+"""How uncertain the default processing and wake-up costs are: standard deviations, as multiples of the default.
 
 A subscription may cost a hundred times the default (string patterns), but a wake-up costs about the same everywhere.
 """
@@ -95,9 +95,9 @@ class Load(NamedTuple):
 
 
 def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
-    """Return the amounts of work that a layer's cost coefficients (NAMES, except the wake-up cost `w`) multiply.
+    """Return how much of each kind of work one process of the layer does per publication entering the cluster.
 
-    Their dot product with the coefficients is a slice's busy seconds per publication, including subscription changes.
+    Their dot product with the cost coefficients (NAMES, without the wake-up cost `w`) is its busy time per publication.
     """
     count, partitions, rho = sizes[layer], partitions_of(sizes), load.notifications_per_publication
     changes = load.changes_per_s / load.publications_per_s if load.publications_per_s else 0.0

@@ -68,7 +68,7 @@ class FittedCapacity:
         return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate a matcher's time shares for matching and subscription changes, however uncertain the model is."""
+        """Estimate the fractions of time a matcher spends on matching and on subscription changes, even if unsure."""
         return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:

@@ -27,7 +27,7 @@ HALF_LIFE = 40_000.0
 """Number of measurements after which those of an unused cluster size lose half their weight: about a day."""
 
 STALE = 20
-"""The fit is solved again after at most this many new measurements, and sooner while a cluster size has few."""
+"""Maximum number of new measurements before the cost coefficients are fitted again."""
 
 MAX_CELLS = 64
 """Maximum number of cluster sizes (cells) with stored measurements. The one with the lowest weight is evicted first."""
@@ -39,14 +39,14 @@ Floats = NDArray[np.float64]
 
 @dataclass
 class Cell:
-    """The normal equations accumulated for one combination of layer sizes."""
+    """The measurements taken at one cluster size, summed into the matrix and vector that least squares needs."""
 
     products: Floats
     targets: Floats
     rows: float = 0.0
     """Effective number of measurements at this cluster size, after decay."""
     touched: int = 0
-    """The fit's total measurement count when this cluster size was last measured, which gives the data's age."""
+    """When this cluster size was last measured, counted in measurements of all sizes."""
 
 
 @dataclass

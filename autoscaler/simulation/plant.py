@@ -150,7 +150,7 @@ def spread_over(count: int, below: Sequence[float]) -> Histogram:
 
 
 def later(counts: Histogram, wait_s: tuple[float, float], extra_ms: float) -> list[float]:
-    """Return a histogram's cumulative fraction at each bucket bound after adding latency to every sample.
+    """Add latency to every sample of a histogram, and return the fraction of samples below each bucket bound.
 
     The added latency is a wait that changes linearly from `wait_s[0]` to `wait_s[1]`, plus an exponentially distributed
     time with mean `extra_ms`. Samples are assumed to be uniform within a bucket.

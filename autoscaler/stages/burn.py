@@ -83,7 +83,7 @@ class Watch:
             short.add(now_s, counts)
 
     def unsettled(self) -> None:
-        """Clear the alerts' short latency windows during a resize, so that old latencies do not cause another one."""
+        """Forget the most recent latencies during a resize, so that they do not trigger a second resize."""
         for _, _, short in self._windows.values():
             short.clear()
 

@@ -129,7 +129,7 @@ class Effectiveness:
         return notes
 
     def _reset(self, now_s: float, scene: Scene) -> list[str]:
-        """Reset the scale-out backoff of layers whose load or size changed. Return notes on those that end sooner."""
+        """Shorten a layer's ban on growth if its load or size has changed. Return an operator note for each."""
         notes = []
         for layer, block in list(self.blocks.items()):
             why = self._obsolete_because(layer, block, scene)
@@ -146,7 +146,7 @@ class Effectiveness:
         return notes
 
     def _obsolete_because(self, layer: str, block: Block, scene: Scene) -> str:
-        """Describe the change of load or size since an ineffective scale-out that resets its backoff, or return ""."""
+        """Return what has changed in the layer's load or size since its growth was banned, or "" if little has."""
         size, rate, subscriptions = scene.sizes[layer], scene.rate, scene.history.last.subscriptions
         if size < block.size:
             return f"it has shrunk from {block.size} to {size}"
@@ -164,7 +164,7 @@ class Effectiveness:
         return block.since_s + block.lasts_s(self._guards.block_s) - now_s if self._guards.min_gain else 0.0
 
     def against(self, now_s: float, settled_s: float | None, layer: str) -> GrowthLimit | None:
-        """Return why load may not scale this layer out now (its last scale-out is unproven or useless), or None."""
+        """Return why the layer may not grow now: its last scale-out did not help or is not yet measured. Else None."""
         block = self.blocks.get(layer)
         if block is not None and block.since_s > now_s:
             # The block was saved by a process whose clock was ahead.

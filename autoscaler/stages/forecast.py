@@ -98,7 +98,7 @@ class HoltWinters:
         self._reset()
 
     def _reset(self) -> None:
-        """Reset the model. `_first` collects the bin means of the first season, which then initialise `_season`."""
+        """Discard everything learned, so that a full load cycle must be observed again before forecasting."""
         self._first: list[float | None] = []
         self._season: list[float] = []
         self._level = 0.0

@@ -160,7 +160,7 @@ def affordable(
 def _with(
     layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
 ) -> dict[str, int]:
-    """Return the processes that other layers must add to stay in ratio when `layer` grows `by`, up to `targets`."""
+    """Return how many processes other layers must add to keep their ratio to `layer` if it adds `by` processes."""
     then = {**reached, layer: reached[layer] + by}
     found = {}
     for floor in floors:

@@ -21,7 +21,7 @@ from autoscaler.stages.triggers import BUSY, Scene, band, partitions_wanted
 from cluster.messages import MATCHER
 
 GAIN: Final = 1.25
-"""Minimum predicted capacity ratio for trading matcher copies against partitions, which moves subscriptions."""
+"""Matchers are regrouped into other partitions and copies only if capacity is predicted to grow by this factor."""
 
 REACH: Final = 32
 """The search for matcher layouts stops at this many processes, or at four times the layer's size if that is more."""
@@ -116,7 +116,7 @@ def _span(one: int, other: int) -> range:
 
 
 class Reshaping:
-    """Decides when to trade matcher partitions against copies without growing. Waits for `upscale_delay_s` first."""
+    """Decides when to change the matchers' partition count without adding processes, after `upscale_delay_s`."""
 
     def __init__(self, policy: MatcherPolicy) -> None:
         self._delay = Delay(policy)

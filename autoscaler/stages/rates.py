@@ -47,7 +47,7 @@ class Peaks:
             self._mattered_s = now_s
 
     def matters(self, now_s: float, layer_held: bool) -> None:
-        """Record whether waiting for the next load peak kept a layer from shrinking. If it never does, waiting ends."""
+        """Record whether expecting a load peak prevented a scale-in. If not for `hold_s`, stop expecting peaks."""
         if layer_held:
             self._mattered_s = max(self._mattered_s, now_s)
         elif now_s - self._mattered_s > self.hold_s:
@@ -71,7 +71,7 @@ class Rise:
         self._newest: deque[float] = deque(maxlen=FRESH)
         self._young: deque[tuple[float, float]] = deque()
         self._most: deque[tuple[float, float]] = deque()
-        """A monotonic queue of the publication rates older than the look-back period. The first is the maximum."""
+        """The (time, publication rate) samples older than the look-back period, kept so that the highest is first."""
 
     def add(self, now_s: float, rate: float | None) -> None:
         """Record one interval's publication rate, or None if it is missing."""
@@ -105,7 +105,7 @@ class Stabilization:
         self._needed_s: dict[int, float] = {}
         """For each layer size given up in a scale-in, the time at which it was last proposed."""
         self._begun: tuple[float, int] | None = None
-        """The time and layer size at the first evaluation. That size counts as proposed then, to delay any change."""
+        """The time and layer size at the first evaluation, so that a new autoscaler also waits before resizing."""
 
     @property
     def down_s(self) -> float:

@@ -78,7 +78,7 @@ class Scene:
         return self.capacity.predict(layer, size, rate, subscriptions, self.planned | self.resized(layer, size))
 
     def work(self, partitions: int) -> Work:
-        """Estimate a matcher's time shares for matching and subscription changes, with one copy per partition."""
+        """Estimate the fractions of time a partition's only matcher spends on matching and on subscription changes."""
         return self.capacity.work(partitions, self.rate or 0.0, self.history.last.subscriptions or 0)
 
     @property
@@ -305,9 +305,9 @@ class Use(NamedTuple):
 def busy_in(
     trigger: Utilization, layer: str, policy: LayerPolicy, scene: Scene, busy: float, times: float = 1.0
 ) -> Use:
-    """Predict a layer's utilisation, now `busy`, at `times` the current load and the other layers' planned sizes.
+    """Predict a layer's utilisation if the load is multiplied by `times` and the other layers resize as planned.
 
-    Within the tolerance of the target range's edges, the long-term average decides, which filters out noise.
+    `busy` is its utilisation now. Near the edges of the target range, the less noisy long-term average decides.
     """
     low, high = band(trigger, policy)
     share = scene.then(layer, busy) * times
