@@ -24,7 +24,7 @@ from cluster.output.write_ahead import file_named
 
 RUNNING = f"{FOLDER}/running"
 JOIN_S = 60.0
-"""How long a starting exit point waits for another process to convert write-ahead files (20 ms per 1,000 rows)."""
+"""How long a starting exit point waits while another process converts leftover write-ahead files to Parquet."""
 POLL_S = 0.05
 
 

@@ -67,9 +67,9 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """Identifies the process that writes an exit point's log, by the cluster run's name and the process's incarnation.
+    """Identifies the process that writes an exit point's log.
 
-    Within a run, an older incarnation can never take over from a newer one.
+    `incarnation` rises when the process is replaced. Within a cluster run, an older one never takes over from a newer.
     """
 
     run: str = ""

@@ -20,7 +20,7 @@ from cluster.wire.content import CONTENT, take_content
 YIELD_US = 1000
 ROW_US = 10
 SUBSCRIPTIONS_PER_US = 20
-"""Microseconds of work between two releases of the GIL, and the estimated work per row and per subscription id."""
+"""Conversion to Arrow releases the GIL every YIELD_US microseconds. The other two constants estimate that time."""
 PIECE_ROWS = 500
 PIECE_SUBSCRIPTIONS = 1 << 17
 PIECE_BYTES = 4 << 20

@@ -45,7 +45,7 @@ from cluster.output.write_ahead import (
 )
 
 REWRITE_BYTES = 1 << 20
-"""A file of client ids or publisher watermarks is compacted when it exceeds this size plus four times its live data."""
+"""Files of client ids or of sequence numbers are rewritten once they exceed this plus four times their live data."""
 
 CHUNK_BYTES = 64 << 20
 """Maximum estimated size of the rows converted to Parquet at once: four write-ahead files of the default size."""
@@ -143,9 +143,7 @@ class SlotWriter:
             return self._appended
 
     def name_clients(self, names: list[tuple[int, str]], ended: list[int]) -> None:
-        """Record which client id each new client number stands for, and which clients have ended. If the disk is full,
-        keep this only in memory.
-        """
+        """Record new clients' ids by client number, and which clients ended. A full disk leaves them in memory only."""
         with self._mutex:
             self._names.update(names)
             self._ended[-1] += ended
@@ -344,7 +342,7 @@ class SlotWriter:
             self._local.remove(path)
 
     def _begin(self, kind: str, first: bytes) -> tuple[File, str]:
-        """Atomically create a file of client ids or publisher watermarks that starts with the record `first`."""
+        """Atomically create a file of client ids or of publishers' sequence numbers, with the record `first` in it."""
         self._number += 1
         name = file_name(kind, self.log.term, self._number)
         write_whole(self._local, self._folder, name, first)

@@ -26,11 +26,11 @@ from cluster.output.segments import ROW_GROUP
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
-"""This many small segments are merged even if the result is still small. Limits rewrites per row to log16(n)."""
+"""Once there are this many small segments, they are merged, even if the result is still small."""
 UNCOUNTED_ROWS = 16_384
 """The decoded size of segments with fewer rows is not measured: even at 64 KiB per row it is at most 1 GiB."""
 SPLIT_AT = 4
-"""A segment is split if its decoded size exceeds this multiple of `memory_bytes`. Merging produces at most 2."""
+"""A segment is split if its decoded size exceeds this multiple of `TidySettings.memory_bytes`."""
 
 
 @dataclass(frozen=True, slots=True)

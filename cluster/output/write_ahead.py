@@ -67,7 +67,7 @@ class Marks(msgspec.Struct, frozen=True, array_like=True, tag="marks"):
     marks: list[tuple[str, int, int]]
     """(publisher, instance, last written sequence number)."""
     unmatched: list[tuple[str, int, list[tuple[int, int]]]] = []
-    """Per publisher, earlier sequence ranges that matched nothing, so are not duplicates if they are sent again."""
+    """Per publisher, ranges of sequence numbers that matched nothing. If resent, they are not dropped as duplicates."""
 
 
 Record = FileHead | Rows | Names | Marks
@@ -151,7 +151,7 @@ def file_name(kind: str, term: int, number: int) -> str:
 
 
 def file_named(name: str) -> tuple[str, int, int] | None:
-    """Parse (kind, term, number) from a file name, or return None if it is not a wal, names or marks file."""
+    """Parse a log file's name into (kind, writer generation, file number), or return None for any other file."""
     found = _NAME.fullmatch(name)
     return None if found is None else (found[1], int(found[2]), int(found[3]))
 
@@ -249,7 +249,7 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
 
 
 def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
-    """Read an exit point's newest publisher watermark file ("marks"), or each writer's client id file ("names")."""
+    """Read an exit point's saved client ids (`kind` "names") or publishers' last sequence numbers ("marks")."""
     folder = slot_folder(slot)
     for _ in range(5):
         named = [(parts[1:], name) for name in disk.names(folder) if (parts := file_named(name)) and parts[0] == kind]
@@ -282,7 +282,7 @@ def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMark
 
 
 def read_marks(disk: Disk, segments: Disk | None = None) -> WrittenMarks:
-    """Read each publisher's last written sequence number from all logs. Manifests are on `segments`, or else `disk`."""
+    """Read each publisher's last written sequence number from the logs of all exit points."""
     marks = WrittenMarks()
     for name in disk.names(FOLDER):
         slot = slot_named(name)
