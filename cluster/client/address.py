@@ -44,7 +44,7 @@ ProtocolFactory = Callable[[], asyncio.Protocol]
 Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
 """A function that opens a transport for the factory's protocol. If it raises OSError, the client tries again."""
 Ways = tuple[list[Connector], Callable[[str], Connector]]
-"""Functions that open a connection (connectors): one per host of a URL, and a factory for redirect addresses."""
+"""A connect function for each host of a URL, and a factory that makes one for an address the broker redirects to."""
 _AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 
 

@@ -27,9 +27,9 @@ from cluster.wire.frames import (
 )
 
 WHOLE_BATCH_WINDOW = 256
-"""The smallest publish window at which `publish_many` reads full batches, so that short lists do not interleave.
+"""`publish_many` reads full batches from its input only if the publish window is at least this many publications.
 
-A new connection has this window. A smaller one means that the client is throttled, so it reads ahead less.
+Full batches keep short lists from interleaving. A new connection has this window; a smaller one means throttling.
 """
 
 Acknowledge = Literal["none", "matched", "stored"]

@@ -17,7 +17,7 @@ ALPN = "kittiwake"
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
 _NOT_STRICT = range(78, 94)
-"""The three constants above hold OpenSSL verification error codes (X509_V_ERR_...)."""
+"""OpenSSL's error codes (X509_V_ERR_...) for certificates that fail only strict X.509 verification."""
 _contexts: WeakValueDictionary[object, ssl.SSLContext] = WeakValueDictionary()
 """A cache of TLS contexts, by file names and modification times. Loading the system's CAs takes 31 ms and 830 kB."""
 

@@ -22,7 +22,7 @@ from cluster.wire.columns import Column
 SAMPLE = 64
 """How many matches (hits) are sampled from each batch of publications, at about 0.1 microseconds each."""
 HALF_SAMPLES = 1 << 13
-"""The sampled matches after which all counts are halved. It is small enough to scan the counts in a millisecond."""
+"""All counts are halved after this many sampled matches, which keeps them few enough to scan in a millisecond."""
 SEEN_LEAST = 4
 REPORTED = 50
 MILLION = 1_000_000

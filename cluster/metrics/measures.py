@@ -58,7 +58,7 @@ class Measures:
     # Input from the shell
 
     def saw(self, lanes: list[Backlog], resident_bytes: int, cpu_us: int, node: tuple[int, int] | None = None) -> None:
-        """Record this process's resource usage and its backlog to each peer. See `Report` for `node`."""
+        """Record this process's memory and CPU usage, and the messages it has queued for each other process."""
         self.lanes = lanes
         self.resident_bytes = resident_bytes
         self.cpu_us = cpu_us
@@ -92,7 +92,7 @@ class Measures:
             self.answered.clear()
 
     def _record_age(self, message: Publications | Batch | Result, count: int, now_us: int) -> None:
-        """Record the time since a message's publications were accepted, from one of its timestamps in rotation."""
+        """Record how long ago a message's publications were accepted, estimated from one of their timestamps."""
         self._messages += 1
         if self._age is not None and message.runs:
             run = message.runs[self._messages % len(message.runs)]
@@ -123,7 +123,7 @@ class Measures:
         self._delay.add_all(ages, counts.tolist())
 
     def due(self, now_ms: int) -> bool:
-        """Return whether the next metric report is due. If so, call `saw` with current usage, and then `report`."""
+        """Return whether the next metric report is due."""
         return self._reported_ms is None or now_ms - self._reported_ms >= self._interval_ms
 
     # Reports

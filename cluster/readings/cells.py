@@ -89,7 +89,7 @@ IS_NAME: Final = "is the column's name"
 
 
 class Evidence:
-    """Counts one CSV column's cells by lexical form (shape), to infer its type. `columns` is the table's width."""
+    """Counts how many cells of a CSV column look like integers, decimals, words and so on, to infer its type."""
 
     __slots__ = ("_known", "_seen", "counts", "first")
 

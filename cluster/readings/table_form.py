@@ -361,9 +361,7 @@ def _gather(text: str, separator: str, after: int, skipped: int, columns: list[s
 
 
 def _quoted_codes(text: str, separator: str, width: int, evidence: list[Evidence]) -> set[int]:
-    """Return the indexes of integer columns to read as text (codes), because they are quoted while the file's other
-    numbers are not.
-    """
+    """Return the indexes of integer columns that are quoted while other numbers are not. They are read as text."""
     lines = list(islice(lines_of(text[:BLOCK_BYTES]), 1, HEAD_ROWS))
     if not any('"' in line for line in lines):
         return set()

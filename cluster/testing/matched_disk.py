@@ -24,11 +24,11 @@ class SlotRows:
     names: dict[int, str] = field(default_factory=dict)
     marks: WrittenMarks = field(default_factory=WrittenMarks)
     appended: int = 0
-    """The number of the current writer's last append."""
+    """The serial number of the exit point's latest write to this log. It restarts with the exit point."""
     synced: int = 0
-    """The number of the last append that is durable."""
+    """The serial number of the latest write that is durable."""
     wanted: int = 0
-    """The number of the last append that requested a sync."""
+    """The serial number of the latest write that requested a sync."""
     full: bool = False
     """Set this to simulate a full disk."""
     durable: int = 0

@@ -12,7 +12,7 @@ BURST_MS: Final = 1000
 REFUSED_COUNTS: Final = 100
 """A refused publication costs this many tokens, capped at one second's worth."""
 RATE: Final = 10_000
-"""For users without a rate limit, the tokens per second in the bucket that throttles their refused publications."""
+"""The rate limit (tokens per second) for users who have none. Only their refused publications count against it."""
 
 FAILURES: Final = 10
 FAILURES_MS: Final = 60_000

@@ -367,7 +367,7 @@ def _token_validator(document: UsersDocument) -> tuple[TokenValidator | None, st
 
 
 def _terms_digest(document: UsersDocument, source: str) -> bytes:
-    """Hash the token or directory settings whose change ends the logins they granted. Keys and role maps are exempt."""
+    """Hash the users file's `tokens` or `hook` section, to detect changes that must end the logins it granted."""
     terms: object = document.hook
     if source == "tokens":
         terms = document.tokens and msgspec.structs.replace(document.tokens, keys="", roles={})

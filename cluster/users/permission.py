@@ -78,7 +78,7 @@ class Permission:
         return limits
 
     def joined(self, tree: Tree | None, limits: FilterLimits) -> NormalForm:
-        """Return the normal form of a subscription's filter combined with the user's receive permission.
+        """Restrict a subscription's filter to what the user may receive, and return it as an OR of ANDs (normal form).
 
         Args:
             tree: The subscription's filter, or None for everything that the user may receive.
@@ -121,8 +121,8 @@ class Permission:
         return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)
 
     def result_grant(self) -> tuple[str, bytes] | None:
-        """Return which results of named rules (conditions) the user may receive, or None for all: the id of the user's
-        receive filter (scope), and an encoded filter for other results.
+        """Return None if the user may receive everything, otherwise the id of the user's receive filter and an encoded
+        filter for the rule results that the user may see.
         """
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
@@ -173,7 +173,7 @@ class Permission:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return a warning for each role that restricts readings, yet grants all results of a named rule (condition)."""
+    """Return a warning for each role that may see only some readings, but all results of a named rule."""
     warnings = []
     for name, role in roles.items():
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
@@ -189,7 +189,7 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
 
 
 def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:
-    """Return the (tree, normal form, text) of a role's filter for one user. The tree is None if nothing matches."""
+    """Return a role's filter for one user: parsed (None if it never matches), as an OR of ANDs, and as text."""
     template = tree_of(text)
     if template is None:
         return None, _NOWHERE, NONE

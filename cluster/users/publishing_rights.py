@@ -35,7 +35,7 @@ from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 READINGS_MAX: Final = 256
-"""If a message has several values for the same attributes, the most combinations checked against the role's filter."""
+"""Maximum value combinations checked against the role's filter when a message has several values per attribute."""
 
 _TOPIC: Final = "topic"
 
@@ -50,7 +50,7 @@ class PublishingRights:
     __slots__ = ("_form", "_packed", "_set", "_tested", "_text", "_topic", "_topic_form", "_user", "_written")
 
     def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any]) -> None:
-        """Take the role's publish filter (`form`, `text`) and `set` values, with the user's name substituted."""
+        """`form` and `text` are the role's publish filter, and `values` the attributes it forces on publications."""
         self._user = user
         self._form = form
         self._text = text

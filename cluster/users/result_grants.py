@@ -65,7 +65,7 @@ class ResultGrants:
         self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
         self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
         form: list[Conjunction] = []
-        """Matches exactly the granted results. It cannot be indexed, because its atoms are not sorted or merged."""
+        """A filter for exactly the results that the user may see. It is not normalised, so it cannot be indexed."""
         for atoms in self._by_name:
             form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _FACTS), _IS_NOTICE)]
         for atoms in self._by_key:
@@ -125,7 +125,7 @@ def asked_names(form: NormalForm) -> list[str]:
 
 
 def unrestricted_grants(receive: NormalForm) -> list[str]:
-    """Return the names and prefixes of conditions whose results a role receives in full, despite restricted readings.
+    """Return the names or prefixes of rules whose results a role sees in full, though it sees only some readings.
 
     A test of `condition_scope` in the same conjunction marks the grant as intentional.
     """
@@ -147,7 +147,7 @@ def _grants_by_name(atom: AnyAtom) -> bool:
 
 
 def _can_be_key(atoms: Conjunction) -> bool:
-    """Return whether a rule's grouping key could satisfy this conjunction. Keys are never absent, null or reserved."""
+    """Return whether all these predicates could be true of the attributes that a rule groups by (`per`)."""
     tested = _tested(atoms)
     needs_nothing = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
     return bool(atoms) and not needs_nothing and _FACTS.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)

@@ -66,7 +66,7 @@ INITIAL_NONE = "none"
 INITIAL_VALID = "valid"
 
 REDELIVERED, GIVEN = 1, 2
-"""Bit flags in `Notify.redelivered`."""
+"""Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained publication."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=False):
@@ -104,7 +104,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     max_deliver: int = 0
     """How many unacknowledged deliveries dead-letter a notification. 0 keeps the session's value, or the default."""
     session: int = 0
-    """The durable session number that the client last got, or 0. If it is stale, the broker lists the subscriptions."""
+    """The durable session's number at the last login, or 0. If it differs now, the broker lists the subscriptions."""
     user: str = ""
     password: str = ""
     """The user's secret, password or token. Empty with a client certificate or without authentication."""
@@ -353,7 +353,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     publish_window_bytes: int
     """Maximum payload bytes of unacknowledged publications."""
     frame_bytes: int
-    """This and the next three fields are the `client_limits` settings of the same names."""
+    """Maximum bytes per frame. The next three fields are also limits from the `client_limits` settings."""
     attributes: int
     string_bytes: int
     subscriptions: int

@@ -18,9 +18,9 @@ HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
-"""The attribute that identifies the permission under which the condition received its readings."""
+"""The attribute of a named rule's result that identifies the receive filter which restricted the rule's input."""
 PER_ATTRIBUTE: Final = CONTENT
-"""A hidden attribute of a condition's result, listing the attributes that equal those of all its input readings.
+"""A hidden attribute of a named rule's result. It lists the attributes whose value all input readings share.
 
 Permissions use it (`users/result_grants.py`), and subscribers must not see it. It therefore reuses the name of the
 content attribute, which otherwise only the results of shared rules have. Every reader, including released SDKs, removes
@@ -49,7 +49,7 @@ def reserved_names(name: str) -> frozenset[str]:
 
 
 def per_text(*names: str) -> str:
-    """Encode attribute names as one string, of which `per_text(name)` is a substring exactly if `name` is listed."""
+    """Join attribute names with a newline before and after each, so that a substring test finds whole names only."""
     return PER_SEPARATOR + "".join(name + PER_SEPARATOR for name in names)
 
 

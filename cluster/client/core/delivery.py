@@ -101,11 +101,11 @@ class Delivery:
         self._alone: Inbox | None = None
         self._alone_numbers: tuple[int, ...] | None = None
         self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
-        """Caches, per encoded set of matching subscriptions: (ids, target inboxes, how many of these use credit)."""
+        """Routing cache: encoded subscription numbers -> (their ids, their queues, how many are flow-controlled)."""
         self.set_aside_any = False
         self._heavy = False
         self._received_before = 0
-        """The value of `received` at the last call of `weigh`."""
+        """The count of received notifications at the last size check (`weigh`), to detect that none arrived since."""
 
     # Inboxes
 
@@ -118,9 +118,7 @@ class Delivery:
         self._stale = True
 
     def follow_context(self, number: int) -> None:
-        """Record that a subscription's filter uses `$name` variables, so that its notifications must be deduplicated
-        individually rather than by highest sequence number.
-        """
+        """Deduplicate this subscription's notifications one by one, because its filter uses `$name` variables."""
         if number in self._served:
             self._served_in_context.numbers.add(number)
 
@@ -203,7 +201,7 @@ class Delivery:
 
     @property
     def inboxes(self) -> list[Inbox]:
-        """The distinct queues that receive notifications, plus `left_behind` while it returns some to the broker."""
+        """The queues of all streams, plus that of an earlier program's subscriptions if it is being emptied."""
         inboxes = dict.fromkeys(self._inboxes.values())
         if self.left_behind is not None and self.left_behind.returned is not None:
             inboxes[self.left_behind] = None
@@ -216,7 +214,7 @@ class Delivery:
 
     @property
     def buffer_limit(self) -> int:
-        """The maximum number of notifications buffered for a stream that is excluded from flow control as unread."""
+        """The maximum number of notifications buffered for a stream that the application has stopped reading."""
         return KEPT_WINDOWS * self._window_full
 
     @property
@@ -530,7 +528,7 @@ class Delivery:
         return touched
 
     def notify_results(self, frame: Notify, *, counted: bool) -> set[Inbox]:
-        """Dispatch a frame of stateful rules' results, without deduplication. `counted`: they use flow control credit.
+        """Dispatch a frame of rule results without deduplicating them. If `counted`, they use the receive window.
 
         A rule may emit an old publication, or the same one twice, so watermarks do not apply.
         """
@@ -576,7 +574,7 @@ class Delivery:
         initial: bool = False,
         facts: Facts | None = None,
     ) -> set[Inbox]:
-        """Queue one notification for its streams and return their inboxes. With `counted`, it uses receive credit."""
+        """Queue one notification for its streams and return their queues. If `counted`, it uses the receive window."""
         if self._stale:
             self._derive()
         if self._served_in_context.numbers and facts is None:

@@ -25,7 +25,7 @@ class DurableInboxes:
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
-        """(inbox, subscription numbers) resumed while their earlier notifications were being returned to the broker."""
+        """Resumed subscriptions, as (new queue, numbers), whose backlog is still being handed back to the broker."""
 
     def session_began(self, positions: Positions) -> None:
         """Start a new durable session, in which every stream takes part in flow control again."""

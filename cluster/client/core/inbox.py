@@ -67,7 +67,7 @@ class Inbox:
         return self.policy not in (BLOCK, DISCONNECT)
 
     def shed(self, most: int, totals: Counter[str]) -> None:
-        """Drop an unread stream's notifications beyond `most`, as its policy allows. Also count them in `totals`."""
+        """Trim an unread stream's queue to `most` notifications if its policy allows. Add the drops to `totals`."""
         queue = self.queue
         if len(queue) <= most or not (self.lossy or self.overflows):
             return

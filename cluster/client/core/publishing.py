@@ -79,7 +79,7 @@ class Offer:
         self.withdrawn = False
 
     def notify(self) -> None:
-        """Call the `changed` callback, if any. The I/O layer does this for each offer that `Publishing` returns."""
+        """Tell the waiting publish call that its state has changed, through the `changed` callback if one is set."""
         if self.changed is not None:
             self.changed(self)
 

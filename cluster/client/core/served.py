@@ -38,13 +38,13 @@ class Served:
         return self._given.raise_to(publisher, sequence)
 
     def connecting(self, live: Watermarks) -> None:
-        """Start a new connection, given each publisher's last live sequence number on the previous one."""
+        """Expect retained publications again after a reconnect. `live` has each publisher's last sequence number."""
         self._whole = self.complete
         self.complete = False
         self.came(live)
 
     def came(self, live: Watermarks) -> None:
-        """Keep each publisher's last live sequence number on the old connection, if all retained ones had arrived."""
+        """Remember the last sequence number received from each publisher, to skip retained publications sent again."""
         if self._whole:
             self._live = live
 

@@ -27,7 +27,7 @@ from cluster.language.queue_policy import DISCONNECT
 QUIET_LOOKS = 5
 """A stream from which nothing is read during this many periodic checks counts as unread."""
 LONG_LOOKS = 100
-"""The idle checks before a stream counts as unread, if it has been read before or no other stream is being read."""
+"""How many periodic checks a stream may sit idle if it was read before, or if no other stream is being read."""
 FORGOTTEN_LOOKS = 30
 """For how many periodic checks a full, never-read stream may block publishers while other streams are being read."""
 
@@ -37,7 +37,7 @@ class Unread:
         self._delivery = delivery
 
     def look(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Return the unread streams that should stop using the receive window. Unless durable, also exclude them.
+        """Find and return the streams that nobody reads. Outside a durable session, also take them out of flow control.
 
         Args:
             waiting: The inboxes on which a reader is currently waiting.
