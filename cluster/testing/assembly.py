@@ -119,9 +119,7 @@ class Assembly:
         self.checker: Callable[[Any], Any] = lambda check: check.run() if isinstance(check, PasswordCheck) else None
         """Runs a login check synchronously. The default checks passwords and queries no user directory."""
         self.instruct: Callable[[Peer, list[Instruction]], list[Instruction]] = lambda _, instructions: instructions
-        """A test hook that filters the actions (instructions) a state machine asks for. By default, all are
-        performed.
-        """
+        """A test hook that filters the actions a state machine asks for. By default, all are performed."""
         self._perform_all(COORDINATOR_PEER, self.coordinator.start())
 
     def feed(self, peer: Peer, event: Event) -> None:

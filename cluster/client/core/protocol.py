@@ -81,9 +81,7 @@ _MOVE_OVER = {is_whole: encode_frame(MoveOver(is_whole)) for is_whole in (False,
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """A durable session's options. A limit of 0 lets the broker choose; `manual` turns off automatic
-    acknowledgement.
-    """
+    """A durable session's options. A limit of 0 lets the broker choose. With `manual`, the program acknowledges."""
 
     expires_s: int = 0
     max_deliver: int = 0
