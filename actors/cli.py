@@ -23,7 +23,7 @@ class CommandEntry(NamedTuple):
     module: str
     """The module in `actors.commands` that defines the command under its name."""
     help: str
-    """Must equal the command's `short_help`."""
+    """The command's line in `kittiwake --help`. Must equal its `short_help`."""
 
 
 GROUPS: dict[str, tuple[CommandEntry, ...]] = {

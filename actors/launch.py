@@ -50,7 +50,7 @@ log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
 POLL_S = 0.05
 HEARD_S = 60.0
-"""How long to wait for the caller to cancel this task after a signal has interrupted Ray's startup."""
+"""After Ctrl-C or SIGTERM interrupts Ray's startup, how long to wait for the signal handler to cancel the launch."""
 ENDED_S = 10.0
 """How long to wait for stopping processes to release their locks on the log of matched publications."""
 

@@ -159,7 +159,7 @@ def subscriptions_in(file: IO[bytes]) -> int:
 
 
 def operations_in(file: IO[bytes]) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    """Return each scaling operation's name and view numbers (epochs) from `kittiwake transitions --json` output."""
+    """Parse `kittiwake transitions --json` output into each scaling operation's name and membership versions."""
     document = _document(file, "--transitions")
     try:
         return named_operations(document)
@@ -168,7 +168,7 @@ def operations_in(file: IO[bytes]) -> tuple[tuple[str, tuple[int, ...]], ...]:
 
 
 def named_operations(operations: list[dict[str, Any]]) -> tuple[tuple[str, tuple[int, ...]], ...]:
-    """Return the name of each scaling operation, and the numbers (epochs) of the cluster views that it created."""
+    """Return each scaling operation's name, and the cluster membership versions (epochs) that it created."""
     return tuple(
         (changes(each["former"], each["wanted"]), tuple(step["epoch"] for step in each["steps"])) for each in operations
     )

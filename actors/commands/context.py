@@ -60,7 +60,7 @@ def filter_in_context(text: str, context: Context) -> Filter:
 
 
 def filter_in_any_context(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-    """Parse a filter, widened to match all it could for any values of its `$name` variables. Raises FilterError."""
+    """Parse a filter so that it matches whatever some value of its `$name` variables could. Raises FilterError."""
     return Filter.from_tree(widest(template_of_text(text, limits)), limits) if names_in(text) else parse(text, limits)
 
 

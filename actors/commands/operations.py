@@ -84,7 +84,7 @@ def table(rows: list[tuple[str, ...]]) -> str:
 
 
 def describe_history(operations: list[Document]) -> str:
-    """Format scaling operations as a table. GROUPS shows the subscription shards moved, and the minimum needed."""
+    """Format the history of scaling operations as a table, with one row per operation."""
     rows: list[tuple[str, ...]] = [
         ("NUMBER", "WHAT", "STATE", "GROUPS", "ENTRIES", "BYTES", "DURATION", "VIEWS", "PHASES (MS)", "REASON")
     ]

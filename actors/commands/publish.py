@@ -126,7 +126,7 @@ def pub(
 async def _publish_with_keys(
     client: Client, lines: list[tuple[int, bytes]], counts: LineCounts, ack: Acknowledge, valid_for: float, key: str
 ) -> int:
-    """Publish lines with their `--key`, in order but without awaiting each reply. Return how many were rejected."""
+    """Publish lines in order, each with a key from the `--key` template. Return how many the cluster rejected."""
 
     async def is_refused(number: int, reading: Publication) -> bool:
         try:

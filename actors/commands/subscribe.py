@@ -31,7 +31,7 @@ BATCH = 1024
 READINGS = ("reading", "urgent")
 """Kinds of notification that are printed as plain readings, even if a stateful subscription (rule) emitted them."""
 SILENT_S, SILENT_S_MAX = 5.0, 60.0
-"""Initial and maximum interval at which `sub` checks whether a filter without any matches so far can ever match."""
+"""While a filter has had no match, `sub` looks for the reason. These are the first and the longest check interval."""
 
 
 @click.command(short_help="Print matching readings as JSON lines.")

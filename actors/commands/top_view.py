@@ -184,7 +184,7 @@ def _rows(view: TopView) -> list[list[_Row]]:
 
 
 def _whole(rows: list[_Row], shown: int) -> _Row:
-    """Return a layer's summary row: the highest utilisation, and totals that count replicated work once."""
+    """Return a layer's summary row: the highest utilisation, and totals that count matcher copies only once."""
     first = rows[0]
     measures: Document = {}
     for name in {name for row in rows for name in row.of}:

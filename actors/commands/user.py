@@ -263,7 +263,7 @@ def _user_in(document: UsersDocument, name: str) -> User:
 
 
 def _edit_of(config: Config, name: str, changed: Callable[[User, Collection[str]], User]) -> Edit:
-    """Return an edit of the users file that replaces the named user with `changed(user, roles)`."""
+    """Return a function that rewrites the users file's text, applying `changed` to the named user."""
 
     def edit(text: str, source: str) -> str:
         document = UsersReader(config.users_file).read(text)

@@ -22,10 +22,10 @@ from cluster.readings.tabular import LINE_BYTES_MAX
 
 ENVELOPE = {"publisher", "sequence", "time", "filters", "attributes"}
 ENVELOPE |= {"what", "per", "at", "since", "rank", "number"}
-"""The keys that `kittiwake sub --envelope` prints. Only an input object with `attributes` is read as such a line."""
+"""The JSON keys that `kittiwake sub --envelope` prints, used to recognise its output when given as input."""
 
 LINES = 200
-"""Maximum number of explanation lines printed. A filter in disjunctive normal form can have thousands of predicates."""
+"""Maximum number of explanation lines printed. A large filter can expand to thousands of predicates."""
 
 Document = dict[str, Any]
 

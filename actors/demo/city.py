@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 FIRST_VIEW = "?limit=50"
-"""The demo's map opens with a pollution limit of 50 µg/m³, which rush hours exceed. The EU's 200 rarely is."""
+"""The map's initial URL query: a pollution limit of 50 µg/m³, low enough for the demo's rush hours to exceed it."""
 VALID_S = 26
-"""How long the broker retains a reading: one simulated day, so that a newly opened map has its 24-hour means."""
+"""Seconds that the broker retains a reading. The demo plays an hour per second, so this covers the map's last day."""
 GROWS_AFTER_S = 10.0
 
 

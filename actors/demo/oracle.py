@@ -35,7 +35,7 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Task(msgspec.Struct, frozen=True):
-    """One process's part of computing the expected deliveries: every `shares`-th reading, from index `share`."""
+    """One subprocess's part of computing the expected deliveries: the readings `[share::shares]` of the source."""
 
     source: Source
     filters: list[str]

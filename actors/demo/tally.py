@@ -75,7 +75,7 @@ class DeliveryTally:
         self.bits.append(0)
 
     def arrived(self, subscriber: int, publisher: str, sequence: int) -> bool:
-        """Record a notification. Return True if it is picked for a spot check; the caller must then call `content`."""
+        """Record a notification. Return True if the caller should also verify its attributes by calling `content`."""
         one = self.received[subscriber]
         index = sequence - 1
         if publisher != self.publisher or not 0 <= index < len(self._sent_at):

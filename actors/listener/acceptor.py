@@ -73,7 +73,7 @@ class Acceptor:
                 self._watch()
 
     def rest(self, seconds: float) -> None:
-        """Stop accepting connections for `seconds` more, but until no later than REST_S from now."""
+        """Pause accepting connections for `seconds`. Repeated pauses add up, to at most REST_S from now."""
         now = self._loop.time()
         self._rests_until = min(max(self._rests_until, now) + seconds, now + REST_S)
         self._unwatch()

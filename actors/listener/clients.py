@@ -22,7 +22,7 @@ from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientF
 
 CLOSED_A_TURN = 4
 CLOSED_REST_S = 0.004
-"""Pause between batches of disconnections reported to the state machine. Each new connection reports one early.
+"""Closed connections are cleaned up a few at a time, with this pause in between. A new connection cleans up one.
 
 A network failure closes thousands of connections at once, and cleaning them all up together would starve other clients.
 """

@@ -18,15 +18,15 @@ from cluster.messages import ClientBytes, ClientReads, Event
 
 SMALL_BYTES = 2048
 SILENT_US = 40_000
-"""A socket read may be batched (is sporadic) if it has at most SMALL_BYTES and follows SILENT_US of client silence."""
+"""A client's small message is delayed for batching only if the client had been silent for at least this long."""
 MANY_READS = 30
 COUNTED_US = 100_000
-"""Small reads from mostly idle clients are batched only while MANY_READS arrive per COUNTED_US: 300 per second."""
+"""Batching starts once idle clients together send MANY_READS small messages within this time (300 per second)."""
 READS_PER_MS = 8
 """Maximum socket reads in a batch, per millisecond of batching delay. A larger batch takes too long to process."""
 TURN_READS = 256
-"""Maximum reads dispatched per event loop iteration. If 10,000 devices send at once, other clients are served in
-between, and a subscriber gets the first readings before the last ones can overflow its queue.
+"""Maximum socket reads processed per event loop iteration, so that a burst from 10,000 devices neither stalls other
+clients nor overflows a subscriber's queue.
 """
 TURN_BYTES = 32 << 10
 """Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""

@@ -19,9 +19,9 @@ HELLO_BYTES = 64 << 10
 
 
 def _begins_tls(data: memoryview) -> bool:
-    """Return whether a client's first bytes can be a TLS record, which starts with 22, 3, and 1 or 3.
+    """Return whether a client's first bytes look like the start of a TLS handshake.
 
-    A plaintext client starts with the length of its first frame. That frame is under 64 kB, so the third byte is 0.
+    TLS starts with the bytes 22, 3, and 1 or 3. A plaintext client starts with a frame length, whose third byte is 0.
     """
     return data[0] == 22 and (len(data) < 3 or data[2] != 0)
 

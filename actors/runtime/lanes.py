@@ -43,13 +43,13 @@ class Dispatch(Protocol):
 
 
 class PeerLink:
-    """The acknowledged link (lane) to one run of a peer process, and the TCP connection that currently carries it."""
+    """The reliable message link (lane) to one peer process. It survives TCP reconnects, but not the peer's restart."""
 
     def __init__(self, identity: Identity, member: Member | None) -> None:
         self.identity = identity
         self.peer = identity.peer
         self.member = member
-        """The peer to dial, or None if it dials us. If its restart number (incarnation) is 0, any is accepted."""
+        """The peer process to connect to, or None if that peer connects to this process."""
         self.lane = Lane()
         self.protocol: LaneProtocol | None = None
         self.dialling: asyncio.Task[None] | None = None
@@ -77,7 +77,7 @@ class Lanes:
         self._owners: dict[LaneProtocol, PeerLink] = {}
         self._dirty: dict[Peer, PeerLink] = {}
         self._gone: dict[Peer, int] = {}
-        """Each peer's highest restart number (incarnation) declared gone. It and lower ones may not reconnect."""
+        """For each peer, the restart count at which it was declared gone. Only a later restart may connect."""
         self._flushing = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
@@ -149,7 +149,7 @@ class Lanes:
                     link.protocol.write(pieces)
 
     def connect(self, member: Member) -> None:
-        """Dial a peer process until it connects, unless a link to this same run of it already exists."""
+        """Start connecting to a peer process, unless already linked. Drop any link from before its restart."""
         identity = Identity(member.layer, member.slot, member.incarnation)
         link = self.links.get(member.peer)
         if link is not None and link.identity == identity:
@@ -160,7 +160,7 @@ class Lanes:
         link.dialling = self._run(self._dial(link))
 
     def disconnect(self, member: Member) -> None:
-        """Close the link to a peer, and refuse future connections from this run of it and from earlier runs."""
+        """Close the link to a peer process, and refuse its connections until it has restarted."""
         self._gone[member.peer] = max(member.incarnation, self._gone.get(member.peer, 0))
         link = self.links.get(member.peer)
         if link is not None and link.identity.incarnation <= member.incarnation:
@@ -283,7 +283,7 @@ class Lanes:
             link.dialling = self._run(self._dial_later(link))
 
     def _redial_unconnected(self, reason: str) -> None:
-        """Redial every unconnected peer after a failed handshake, since the peer that it was for is not recorded."""
+        """Retry every peer that is not connected. Called after a failed handshake, which does not identify its peer."""
         for link in self.links.values():
             if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):
                 log.info("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)

@@ -76,7 +76,7 @@ TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
 """If the last timer tick is older than this, the next client event triggers a tick without waiting for the timer."""
 YIELD_NS_MOST = 10_000_000
-"""Maximum time that CPU contention adds to the pause between two steps of background work."""
+"""Background work pauses longer between its steps when the CPU is contended, by at most this much."""
 
 DRAINED = Drained()
 RESTING = Drained(rested=False)

@@ -263,7 +263,7 @@ class MqttPort(NamedTuple):
 
 
 def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
-    """Return the address to bind for MQTT clients, or None for no MQTT. `known` is the previous client address."""
+    """Return the address to bind for MQTT, or None for no MQTT. `known` holds the addresses used before a restart."""
     settings, configured = config.mqtt, config.client_port
     if not settings.enabled:
         return None

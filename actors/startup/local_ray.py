@@ -114,7 +114,7 @@ class LocalRay:
         )
 
     def _check_loopback(self, own: set[Listener]) -> None:
-        """Raise KittiwakeError if Ray is reachable from other machines, ignoring the earlier listeners in `own`."""
+        """Raise KittiwakeError if Ray listens beyond loopback. `own` holds the sockets opened before Ray started."""
         found = set(listeners([os.getpid(), *with_descendants(self._pids())]))
         # A child may have inherited a socket of this process.
         addresses = {(one.host, one.port) for one in found} - {(one.host, one.port) for one in own}

@@ -27,7 +27,7 @@ from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 
 DYING_S, ENDING_S = 15.0, 2.0
-"""How long to wait for a killed cluster's processes to exit: if its `run.json` is still there, and if it is not."""
+"""How long to wait for the previous cluster's processes to exit: after it was killed, and after a normal stop."""
 WORKER, RAYLET = "ray::", "raylet"
 """The process name prefix of Ray's workers, and the name of their parent process."""
 UNKNOWN_S = 0.3

@@ -193,7 +193,7 @@ class OutputWriter:
                 self._wake_seal.set()
 
     def flush(self) -> None:
-        """Write the buffered appends, before any message about them is sent. Exceptions are fatal to the writer."""
+        """Write the buffered publications to the log. On a full disk, report them as not stored; other errors raise."""
         batch, self._gathered = self._gathered, []
         if not batch:
             return
@@ -302,7 +302,7 @@ class OutputWriter:
             self._rotate()
 
     def _time_s(self) -> float:
-        """Return the current time for retention, ignoring recent clock jumps because deletion is irreversible."""
+        """Return the time used to expire old output, ignoring recent clock jumps so that they delete no data."""
         before_s, self._read_s = self._read_s, time.monotonic()
         return self._clock.read(time.time(), self._read_s - before_s)
 

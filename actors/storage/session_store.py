@@ -52,7 +52,7 @@ from cluster.connection_point.journal import (
 from cluster.messages import Store
 
 FORMAT = 2
-"""The file format version. Version 1 may lack tables, which opening creates, and trailing fields with defaults."""
+"""The version of the session database's format. Version 1 files can still be opened."""
 TOOK_KEPT = 200_000
 """Maximum number of publishers whose last sequence is kept. The least recent are deleted when the file is opened."""
 

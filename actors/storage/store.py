@@ -17,7 +17,7 @@ from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 
 FORMAT = 2
-"""The file format version (SQLite's user_version). Version 1 lacks trailing state fields, which take their defaults.
+"""The version of this database's format (SQLite's user_version). Version 1 files can still be read.
 
 This file is opened before any other. Raise its number together with that of any other stored format, so that an older
 version refuses the data directory before it changes anything.

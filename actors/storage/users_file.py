@@ -54,7 +54,7 @@ class UsersReader:
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.items())
 
     def read(self, text: str | None = None, *, is_strict: bool = False) -> UsersDocument:
-        """Parse the users file, or `text` in its place. Raises ConfigError. `is_strict` is passed to NamedFiles."""
+        """Parse the users file, or `text` in its place. Raises ConfigError if it is invalid."""
         named = NamedFiles(self._last_good | (self._stored() if self._is_saved else {}), is_strict)
         # Take the timestamps first, so that a change during the read is detected. A new file is just read again.
         before = {path: stamp_of(path) for path in self._stamps}

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 GOODBYE_S = 1.0
 """How long to wait for connection points to acknowledge the shutdown notice."""
 PORT_S = 1.0
-"""How long to wait for the previous coordinator's port for broker processes to become free."""
+"""How long a coordinator that takes over waits for its predecessor's listening port to become free."""
 SERVING_S = 0.2
 """Interval between checks whether the cluster is serving."""
 METRICS_PORT_S = 0.2

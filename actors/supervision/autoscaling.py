@@ -91,7 +91,7 @@ class Autoscaling:
         machine.autoscaler = self.answer
 
     def begin(self, shell: Shell) -> None:
-        """Start the autoscaler, which runs until the shell stops."""
+        """Start the autoscaler in the background. It runs until the coordinator stops."""
         self._shell = shell
         shell.companions.append(self)
         self._task = asyncio.get_running_loop().create_task(self._run())

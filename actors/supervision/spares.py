@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 REFILL_S = 0.5
-"""Interval between checks whether the recovery or scaling that used a spare process is over, so as to replace it."""
+"""A used spare process is replaced only once recovery or scaling has ended. This is how often to check for that."""
 CALM_S = 30.0
 """Maximum delay before replacing a used spare process, even if the recovery or scaling is still running."""
 RETRY_S = 30.0

@@ -52,7 +52,7 @@ def where(last: str, own: str, alive: Collection[str]) -> Where:
 
 
 class Succession:
-    """The coordinator's leader lock, and a file that marks the cluster as running. `run` identifies this start."""
+    """The coordinator's leader lock, and a file that marks the cluster as running. `run` is this launch's id."""
 
     def __init__(self, directory: Path, run: str) -> None:
         self._lock_path = directory / LOCK_FILE

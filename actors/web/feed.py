@@ -37,7 +37,7 @@ HISTORY_PATIENCE_S = 1.0
 
 ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
 Recent = Callable[[str, int], Awaitable[list[Reading]]]
-"""Returns a quantity's stored readings from the given seconds before each station's newest one, oldest first."""
+"""A function of (quantity, seconds) that returns each station's last `seconds` of stored readings, oldest first."""
 
 
 class Feed:

@@ -37,16 +37,16 @@ class SeenPublication(NamedTuple):
     """Its position in the log of matched publications: the exit point's number, and the offset."""
 
     def reaches(self, names: Collection[str]) -> bool:
-        """Return whether a filter that tests these attribute names can receive this publication. Results of cluster-run
-        rules (conditions) reach only filters that test the condition's name.
+        """Return whether a filter that tests the attributes `names` may receive this publication. Any filter may
+        receive a reading, but a rule's result goes only to filters that test the rule's name.
         """
         if not self.publisher.startswith(PUBLISHER_PREFIX):
             return True
         return (SHARED_ATTRIBUTE if SHARED_ATTRIBUTE in self.attributes else NAME_ATTRIBUTE) in names
 
     def shown(self, first: Collection[str] = ()) -> Document:
-        """Return the publication as JSON, with the `first` attributes first. Numbers are strings, as JavaScript rounds
-        above 2**53.
+        """Return the publication as JSON, listing the attributes named in `first` before the others. Numbers become
+        strings, because JavaScript rounds large integers.
         """
         names = sorted(self.attributes, key=lambda name: (name not in first, name))[:ATTRIBUTES_SHOWN]
         return {

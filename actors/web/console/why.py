@@ -130,7 +130,7 @@ async def _likeliest(
 
 
 def _distance(text: str, publication: SeenPublication, config: Config) -> tuple[float, int]:
-    """Return how many predicates prevent the filter from matching, and how many of those are unknown, not false."""
+    """Return how many predicates keep the filter from matching, and how many of those could not be evaluated."""
     try:
         failing = read_text(text, config)[0].explain(publication.attributes).to_change()
     except FilterError:  # the text is truncated, or uses context variables

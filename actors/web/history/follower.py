@@ -43,7 +43,7 @@ POLL_S = 1.0
 STEP_ROWS = 50_000
 """Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
-"""Maximum readings per station that `recent` returns before it switches to hourly means: a day at 5-minute steps."""
+"""A station with more recent readings than this is loaded as hourly means. 300 fits a day of 5-minute readings."""
 STATION_CHARACTERS: Final = 256
 VALUE_MAX: Final = 1e300
 """Readings with larger values are not indexed, because their sums could overflow."""

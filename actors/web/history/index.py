@@ -48,7 +48,7 @@ where excluded.n >= hour.n
 
 
 class OutputPosition(NamedTuple):
-    """How far one exit point's log is indexed. `accepted_us` is the newest publication time in the last files read."""
+    """The next offset to index in one exit point's log, and a timestamp used to detect that the log was recreated."""
 
     next: int
     accepted_us: int
@@ -153,9 +153,7 @@ class HistoryIndex:
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
-        """Return whether a time range can be charted from raw readings: none in its hours has been deleted, and there
-        are at most `most`.
-        """
+        """Return whether all raw readings of a time range are still stored, and number no more than `most`."""
         span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
         within = "where series = ? and time > ? and time <= ?"
         count = self._integer(f"select sum(n) from hour {within}", *span) or 0

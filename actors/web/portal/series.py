@@ -108,7 +108,7 @@ class StationSeries:
             self._drop_old_hours()
 
     def fill(self, readings: Sequence[Measurement]) -> None:
-        """Merge stored past readings, oldest first. For each hour, they replace the live ones if there are more."""
+        """Merge in stored readings (oldest first). Each hour keeps the stored or the live data, whichever has more."""
         if self.publisher is None and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
             _add(self._hours, self.newest)

@@ -49,7 +49,7 @@ class Viewer:
     asked: tuple[int, Picture] | None = None
     """The number of the browser's pending query, and the set of stations (picture) that will answer it."""
     paid_until_ms: int = 0
-    """Rate limiter: each query advances this time, and a query is refused if it is over a second ahead."""
+    """Rate limit state: each query adds its cost in milliseconds, and is refused if this gets a second ahead of now."""
 
 
 class Portal:
