@@ -14,11 +14,11 @@ PERMIT_US = 6
 """Cost in microseconds of each publication whose user's role restricts or sets attributes."""
 BIND_US = 16
 BIND_BYTES_PER_US = 10
-"""Extra cost, per message and per byte, of parsing and rewriting an MQTT payload to apply the user's role."""
+"""Applying a role to an MQTT payload costs BIND_US microseconds, plus one for each BIND_BYTES_PER_US bytes."""
 KEEP_US = 10
 """Cost in microseconds of each publication with `valid_for`."""
 MOVE_US = 5
-"""Cost in microseconds of each notification that is moved when its subscription is set aside or resumed."""
+"""Cost in microseconds of moving one queued notification when its subscription is paused or resumed."""
 
 
 class ClientRequests:

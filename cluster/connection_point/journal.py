@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 from cluster.messages import Store
 
 ASIDE = 1 << 62
-"""The on-disk position from which paused subscriptions' notifications are numbered. No queue reaches it."""
+"""Notifications of paused subscriptions are stored at positions from here up, far above any normal position."""
 
 # The write operations in a Store instruction. They identify a session by its number, which is never reused.
 
@@ -31,7 +31,7 @@ class SaveSession(NamedTuple):
 
 
 class SaveDeliveries(NamedTuple):
-    """Replace a session's delivery counts, which are encoded by position."""
+    """Save how many times each of a session's queued notifications has been delivered."""
 
     session: int
     deliveries: bytes
@@ -83,7 +83,7 @@ class SaveFold(NamedTuple):
     removed: list[bytes]
     """The keys of the rule state records to delete, before `records` are written."""
     records: list[tuple[bytes, int, bytes]]
-    """The (key, part, data) records to insert or replace."""
+    """The rule state records to insert or replace, as (key, part number, encoded data)."""
 
 
 class RemoveFold(NamedTuple):

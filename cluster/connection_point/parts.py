@@ -80,7 +80,7 @@ class Parts:
         client_names = self.client_names = ClientNames(config.output.path is not None)
         drop_reports = DropReports(clock, table, out, counters)
         self.public_conditions: dict[str, Definition] = {}
-        """The conditions, by name, that may read all publications. Any other is visible only to its definer."""
+        """The named rules (conditions) that may read all publications, by name. Others are private to their definer."""
         self.answered: deque[int] = deque(maxlen=ANSWERED_KEPT)
         """Request times of recently confirmed subscription changes, in microseconds since 1970, for latency metrics."""
 

@@ -107,7 +107,7 @@ class PendingChange:
     closed: int | None
     """The subscription's number, if the change removes it."""
     size: int
-    """The bytes of the new normal form, plus those of the one that it replaces or removes in an open session."""
+    """The change's size for flow control: the bytes of the new encoded filter plus those of the old one, if any."""
     message: SubscriptionChange
     connection: int | None = None
     journal_batch: int = 0
@@ -118,7 +118,7 @@ class PendingChange:
 
 @dataclass(slots=True)
 class ClientPublications:
-    """The publishing state of a client's current connection. Each sequence number covers all earlier ones too."""
+    """The publishing state of a client's current connection. Acknowledgements are cumulative, by sequence number."""
 
     key: int = 0
     """Identifies the publisher to the other layers."""
@@ -232,7 +232,7 @@ class Session:
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
-    """Acknowledgements withheld from exit points while the queue is full: (position, [(exit point, token)])."""
+    """Acknowledgements withheld as backpressure while the queue is full: (queue position, [(exit point, token)])."""
     stalled_ms: int | None = None
     """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
@@ -248,7 +248,7 @@ class Session:
     moved: bool = False
     """Whether the client has resubscribed at another connection point, and only awaits in-flight notifications here."""
     arrived: bool = False
-    """Whether all in-flight notifications of a moved client have reached the outbox."""
+    """Whether a client that has migrated elsewhere has had all its in-flight notifications queued here."""
 
     def __post_init__(self) -> None:
         self.queue = self.outbox

@@ -189,7 +189,7 @@ class MqttConnection:
     # From the client ----------------------------------------------------------------------------------------------
 
     def received(self, data: bytes, now_us: int, next_tick: TickTime | None = None) -> bool:
-        """Handle bytes from the client. Return False if the only effect, if any, is new frames for the broker.
+        """Handle bytes from the client. Return False if the caller only needs to collect new frames for the broker.
 
         Args:
             next_tick: The keep-alive restarts at this Tick; by default, at the next call of `tick`.
@@ -501,7 +501,7 @@ class MqttConnection:
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
 
     def has_no_deadline(self, until_ms: int) -> bool:
-        """Return whether timeout checks can be skipped until this time, if reads keep taking the fast path."""
+        """Return whether the connection is idle and its keep-alive cannot expire before `until_ms`."""
         if not self._is_idle or self._connect is None or self._heard is None:
             return False
         return not self._connect.keep_alive or until_ms - self._heard.now_ms < 1500 * self._connect.keep_alive

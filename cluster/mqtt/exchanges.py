@@ -28,7 +28,9 @@ IN_FLIGHT_MAX = 100
 """Maximum unacknowledged QoS 1 and 2 messages sent to a client that sets no Receive Maximum."""
 IDENTIFIERS = 65_535
 STORED = 4096
-"""When a persistent session has more packet identifiers in use than this, completed deliveries are not recorded."""
+"""Above this many packet identifiers in use, a persistent session frees each one as soon as its delivery completes,
+instead of keeping it to detect a redelivery.
+"""
 CHANGES_PER_FRAME = 64
 ALIAS_BYTES = 1 << 20
 """Memory limit for one client's topic aliases, enough for about 8,000 typical topics. Further topics get no alias."""
@@ -64,7 +66,7 @@ class Exchanges:
         self._in_flight: dict[int, _OpenNotification] = {}
         """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
         self._earlier: dict[int, dict[int, int]] = {}
-        """Packet identifiers from earlier connections that await redelivery, by session position and PUBLISH copy."""
+        """Packet identifiers used on earlier connections, by queue position and then by which copy of the message."""
         self._waiting: deque[tuple[PublishPacket, int, _OpenNotification]] = deque()
         """Packets that wait for the client's Receive Maximum, as (packet, id of this copy, its notification)."""
         self._done: list[int] = []
@@ -77,7 +79,7 @@ class Exchanges:
         self._consumed = self._last_id = 0
 
     def resume(self, sent: Mapping[int, SentMessage], gone: list[int]) -> None:
-        """Restore unfinished QoS handshakes after a reconnect. `gone` lists the positions that are not redelivered."""
+        """Restore unfinished QoS handshakes after a reconnect. Queue positions in `gone` will not be redelivered."""
         self._sent.update(sent)
         for packet_id, one in sent.items():
             self._earlier.setdefault(one.position, {})[one.copy] = packet_id
@@ -87,7 +89,7 @@ class Exchanges:
     # Sending ------------------------------------------------------------------------------------------------------
 
     def send(self, position: int, packets: Mapping[str, PublishPacket]) -> None:
-        """Send a notification's PUBLISH packets, if any. Each key names one copy, and stays the same on redelivery."""
+        """Send one notification as zero or more PUBLISH packets, whose keys identify them on redelivery."""
         notification = _OpenNotification(position)
         earlier = self._earlier.pop(position, {})
         for name, packet in packets.items():

@@ -24,14 +24,12 @@ def read_byte(data: bytes, at: int, stop: int) -> tuple[int, int]:
 
 
 def read_two(data: bytes, at: int, stop: int) -> tuple[int, int]:
-    """Read a two byte integer."""
     if at + 2 > stop:
         raise malformed("a packet ends within a field")
     return data[at] << 8 | data[at + 1], at + 2
 
 
 def read_four(data: bytes, at: int, stop: int) -> tuple[int, int]:
-    """Read a four byte integer."""
     if at + 4 > stop:
         raise malformed("a packet ends within a field")
     return int.from_bytes(data[at : at + 4], "big"), at + 4
@@ -92,17 +90,14 @@ def write_byte(value: int) -> bytes:
 
 
 def write_two(value: int) -> bytes:
-    """Encode a two-byte integer."""
     return value.to_bytes(2, "big")
 
 
 def write_four(value: int) -> bytes:
-    """Encode a four-byte integer."""
     return value.to_bytes(4, "big")
 
 
 def write_variable(value: int) -> bytes:
-    """Encode a variable byte integer."""
     if value < 0x80:
         return value.to_bytes(1, "big")
     assert value <= VARIABLE_MAX, value

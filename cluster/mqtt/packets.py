@@ -93,8 +93,6 @@ class ConnectPacket(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnackPacket(msgspec.Struct, frozen=True):
-    """The server's reply to CONNECT."""
-
     session_present: bool = False
     reason: Reason = Reason.SUCCESS
     properties: Properties = NO_PROPERTIES
@@ -156,8 +154,6 @@ class TopicRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class SubscribePacket(msgspec.Struct, frozen=True):
-    """A request to subscribe to one or more topic filters."""
-
     packet_id: int
     requests: tuple[TopicRequest, ...]
     properties: Properties = NO_PROPERTIES
@@ -172,8 +168,6 @@ class SubackPacket(msgspec.Struct, frozen=True):
 
 
 class UnsubscribePacket(msgspec.Struct, frozen=True):
-    """A request to unsubscribe from one or more topic filters."""
-
     packet_id: int
     topic_filters: tuple[str, ...]
     properties: Properties = NO_PROPERTIES

@@ -13,7 +13,7 @@ from cluster.wire.frames import EndTurn
 
 CHUNK_CHARACTERS = 3000
 TEXT_CHARACTERS = 25
-"""The fixed parsing cost of each topic filter, counted as extra characters. A full chunk takes 3 to 6 ms to parse."""
+"""Other clients run after CHUNK_CHARACTERS are parsed (3 to 6 ms). Each topic filter counts TEXT_CHARACTERS extra."""
 USUAL_CHARACTERS = 100
 """Topic filters longer than this cost the client 1 µs of its parsing time quota per character, even if refused."""
 
@@ -45,7 +45,7 @@ class ParseBudget:
         return self._request is not None
 
     def count(self, lengths: Iterable[int], *, is_free: bool = False) -> None:
-        """Count parsed topic filters, and yield to other clients after a full chunk. `is_free`: charge no quota."""
+        """Count parsed topic filters, and yield to other clients when due. Long ones cost quota unless `is_free`."""
         for length in lengths:
             self._characters += TEXT_CHARACTERS + length
             if length > USUAL_CHARACTERS and not is_free:

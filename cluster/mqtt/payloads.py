@@ -59,7 +59,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TopicMeaning(msgspec.Struct, frozen=True):
-    """How to read one topic's messages: the attributes captured from its levels, the JSON root, and a scalar's name."""
+    """How one topic's messages become attributes, according to the payload rule that matches the topic."""
 
     attributes: dict[str, str]
     root: tuple[str, ...] = ()

@@ -29,7 +29,7 @@ PLAIN_BYTES: Final = (1 << 14) - 1
 _NAMES = dict.fromkeys((CONTENT, "topic", CONTINUED, SHARED_ATTRIBUTE), object)
 _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
-"""Decodes only the four attributes in `_NAMES`. The fast path requires content and topic, and neither other one."""
+"""Decodes only what the fast encoder needs: the content, the topic, and two markers that rule out its use."""
 
 _FIRST_BYTES: dict[tuple[bool, bool] | None, dict[str, int]] = {
     (wants_qos, keeps_retain): {

@@ -68,7 +68,7 @@ class _Unanswered(msgspec.Struct, gc=False):
     """A QoS 1 or 2 message whose PUBACK or PUBREC has not been sent yet."""
 
     sequence: int
-    """The publication's sequence number. It is 0 if nothing was published; the reply then only waits its turn."""
+    """The publication's sequence number; 0 if nothing was published, so the reply only waits for earlier replies."""
     packet_id: int
     qos: int
     clearing: int = 0

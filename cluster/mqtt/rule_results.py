@@ -36,10 +36,10 @@ def result_content(facts: Facts, attributes: dict[str, Any], reading: Content) -
 
 
 def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
-    """Return the topic for a rule's result: its reading's, or the topic filter with the event kind for each wildcard.
+    """Return the MQTT topic for a rule's result: that of its reading, or else one made from the topic filter.
 
-    `topic` is the reading's topic, or "" if there is no reading. A reading that passes through a rule always keeps its
-    topic, and is not delivered if that does not match the topic filter.
+    A made topic has the event kind for each wildcard. `topic` is the reading's topic, or "" if there is none. A reading
+    that passes through a rule always keeps its topic, and is not delivered if that does not match the topic filter.
     """
     if topic and ((facts.what in _READINGS and not facts.rank) or topic_matches(topic_filter, topic)):
         return topic

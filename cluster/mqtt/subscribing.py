@@ -54,7 +54,7 @@ _AT_LIMIT = "subscriptions are open"
 
 
 _CARRIED = " or not true and mqtt == "
-"""In a persistent session's stored filter, precedes the original MQTT subscription and its options, in base64."""
+"""A never-true clause appended to a stored filter. The original MQTT subscription follows it, in base64."""
 
 
 UNANSWERED = 100
@@ -255,7 +255,7 @@ class Subscribing:
             self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
-        """Close subscriptions. Raises ViolationError for a malformed topic filter; only the first ones are checked."""
+        """Handle an UNSUBSCRIBE. Raises ViolationError for a malformed topic filter; long lists are checked in part."""
         answer = _Answer(packet.packet_id, [], is_closing=True)
         named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():

@@ -123,13 +123,11 @@ class Connections:
             self.resume(connection)
 
     def pause(self, connection: Connection) -> None:
-        """Stop reading from the client."""
         if not connection.paused:
             connection.paused = True
             connection.endpoint.set_paused(True)
 
     def resume(self, connection: Connection) -> None:
-        """Resume reading from the client."""
         if connection.paused:
             connection.paused = False
             # The client could not meet its deadlines while paused, so restart them.

@@ -12,7 +12,7 @@ from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye, ServerFrame
 
 FRAMES_PER_US = 2
-"""How many frames are split off the socket's bytes per µs. That time is charged to the client's processing budget."""
+"""Splitting received bytes into frames costs a client 1 µs of its processing time budget per this many frames."""
 TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
 """Identifies a client that speaks TLS to a plain port: the low 16 bits of its handshake, read as a frame size."""
 

@@ -17,7 +17,7 @@ BATCH_MIN: Final = 64
 """Minimum number of connections or sessions that the periodic check visits per tick."""
 REST_PASSES: Final = 10
 REST_MS: Final = (REST_PASSES + 2) * PASS_MS
-"""Upper bound on the time for which the periodic check skips a resting (idle) connection or session."""
+"""The longest time for which an idle connection or session may go without its periodic check."""
 
 
 class Sweep(Generic[T]):
@@ -31,7 +31,7 @@ class Sweep(Generic[T]):
         self._visited = self._passes = 0
         self._resting: set[int] = set()
         self._waking: dict[int, list[int]] = {}
-        """The keys of skipped entries, by the pass in which they are visited again, modulo REST_PASSES."""
+        """The keys of idle entries, grouped by the number of the pass (modulo REST_PASSES) that next visits them."""
 
     @property
     def is_complete(self) -> bool:

@@ -25,9 +25,8 @@ from cluster.wire.frames import Bye, ClientFrame
 
 ROUND_US = 2000
 TURN_US_MIN = 100
-"""Processing time in microseconds that all backlogged clients share per scheduling round, and the minimum share of one
-client. A flood thus delays other clients by about 2 ms, while one client can still load 10,000 subscriptions in a few
-rounds.
+"""Clients with queued frames share ROUND_US microseconds per scheduling round, but each gets at least TURN_US_MIN. A
+flood thus delays other clients by about 2 ms, while one client can still load 10,000 subscriptions in a few rounds.
 """
 ROUND_US_MOST = 5000
 """Hard limit on the processing time of one scheduling round, since one frame may exceed its client's share. Clients

@@ -129,7 +129,7 @@ class MqttEndpoint(SocketEndpoint):
         self._protocol = protocol
         self._link = protocol.link
         self.connection = owner.connections.new(event.connection, self, event.address, event.certificate_name)
-        """The local connection. It ends if the client is proxied to another connection point, but keeps the login."""
+        """The client's connection record here. If the client is forwarded, it is closed but still holds the login."""
         self.connection.is_mqtt = self.connection.is_translated = True
         self._home: HomeChannel | None = None
         self._is_paused = self._is_disconnected = self._sent_goodbye = False
@@ -245,7 +245,7 @@ class MqttEndpoint(SocketEndpoint):
         self._owner.connections.sockets.pop(self._number, None)
 
     def tick(self, now_ms: int) -> bool:
-        """Check timeouts and send due `$SYS` metrics. Return whether the checks can be skipped for REST_MS."""
+        """Check timeouts and send due `$SYS` metrics. Return whether the client is idle, so checks can pause."""
         owner, protocol, link = self._owner, self._protocol, self._link
         protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
         if link.wants_metrics:

@@ -24,7 +24,7 @@ from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishA
 from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
 
 TICK_MS = 50
-"""How far the clock may lag when a connection ends. It is added to the will delay, so a will is never early."""
+"""Added to every will delay, because the clock may be one tick behind and a will must never be early."""
 
 Stored = TypeVar("Stored")
 

@@ -13,7 +13,7 @@ from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send,
 
 MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
-"""A message holds at most MESSAGE_CHANGES changes or about this many bytes. Either takes a matcher about 10 ms."""
+"""Limits on one message to an access point: its changes and its bytes. Each is about 10 ms of a matcher's work."""
 
 Taken = tuple[Run, bytes, bytes, int]
 """One Publish frame as forwarded: its header (run), lengths and payload, and the payload's original size."""

@@ -381,6 +381,6 @@ def _permits(session: Session) -> Permits | None:
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
-    """Record that a publication may not replace a retained one, unless the client has restarted since."""
+    """Record why a publication was not retained, to tell its client. Do nothing if the client has restarted since."""
     if session.instance == instance:
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))

@@ -31,13 +31,13 @@ from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED
 
 GROWTH: Final = 8
-"""How much a publisher's window grows per accepted publication. At full speed, two acknowledgements open it."""
+"""During slow start, each accepted publication enlarges its publisher's window by this many publications."""
 OLD_SDK_WINDOW: Final = 4096
-"""The initial window for SDK versions without rule support. They split lists into batches of a quarter window (at most
-1,024), so a smaller window would interleave lists that are published concurrently.
+"""The initial publish window for old SDKs (those without rules). With a smaller one they would split a list of
+publications into more batches, and lists published concurrently would interleave.
 """
 STANDINGS: Final = 2
-"""The maximum of a publisher's score (standing), which caps its window, in full windows. Above 1 to forgive errors."""
+"""A publisher's score caps its window. It can reach this many full windows, so a few rejections do no harm."""
 STANDING_LEAST: Final = 16
 REFUSED_COSTS: Final = 100
 """How much each rejected publication lowers a publisher's score (standing), which caps its publish window."""
@@ -61,7 +61,7 @@ class PublisherCredit:
         self.pool_bytes = 0
         """Unacknowledged payload bytes of all sessions."""
         self._budgets: dict[tuple[str, int | None, int | None], PublishingBudget] = {}
-        """Rate limiters by user and rates, since one user's tokens may name different roles."""
+        """Publish rate limiters, keyed by the user and its rate limits, which can differ between one user's tokens."""
         self._held: dict[int, Session] = {}
         """Sessions, by key, that were granted a window of zero."""
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)

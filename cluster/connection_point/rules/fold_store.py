@@ -89,7 +89,7 @@ class FoldStore:
         return writes, None
 
     def on_disk(self, receipt: None) -> None:
-        """Do nothing after the write: the sessions' queues release results once they are durable."""
+        """Do nothing: rule results wait for the disk in the session's queue, not here."""
 
 
 def _changes(folded: FoldedSubscription[Session]) -> SaveFold:

@@ -35,7 +35,7 @@ class Backlog:
 
     @property
     def has_capacity(self) -> bool:
-        """Whether the backlogs are within both the per-client and the connection point's byte budget."""
+        """Whether the buffered readings are within the memory limits of both the client and the connection point."""
         return self._budget.has_capacity
 
     def add(self, arrival: Arrival) -> None:
@@ -115,7 +115,7 @@ class FoldedSubscription(Generic[SessionT]):
     awaits_state: bool = False
     """Whether the rule state has yet to arrive from a migration's source. Readings wait in the backlog meanwhile."""
     due_us: int | None = None
-    """The time of this subscription's live entry in the timer heap of `Folds`."""
+    """When this rule's next timer is due, in microseconds. Timer heap entries with another time are stale."""
     recorder: FoldRecorder | None = None
     saved_status: bytes = b""
     saved_places: range = range(0)
@@ -152,8 +152,8 @@ class FoldedSubscription(Generic[SessionT]):
         self.taken.append((self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, key))
 
     def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, str] | None:
-        """Return a processed reading's acceptance time and a description of its key's state; None if it is not in the
-        log.
+        """For `kittiwake why`: return when a reading was accepted, and a description of the rule's state for its key.
+        Return None unless the rule processed it recently.
         """
         for client, number, name, its_sequence, time_us, key in reversed(self.taken):
             if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):

@@ -75,7 +75,7 @@ class Folds:
         self._journal = journal
         self.store = FoldStore(journal)
         self.away_since_us = 0
-        """When the previous process was last known to be alive, after a restart; 0 once readings can arrive again."""
+        """After a restart, when the outage began (microseconds since 1970); 0 once readings can arrive again."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -233,7 +233,7 @@ class Folds:
             self._journal.changed(session.durable)
 
     def context_changed(self, session: Session) -> None:
-        """Snapshot the session's durable rules when `$name` values change, since a replay would use the new ones."""
+        """Save each durable rule's full state when `$name` values change, as its log would now replay differently."""
         for folded in session.folds.values():
             if folded.recorder is not None:
                 folded.recorder.drop_steps()
@@ -242,7 +242,7 @@ class Folds:
     # Input -----------------------------------------------------------------------------------------------------------
 
     def take(self, session: Session, chunk: Chunk) -> tuple[Chunk, Chunk | None]:
-        """Feed a chunk's matches to their rules. Return the matches of plain subscriptions, and the rules' results."""
+        """Feed a batch of notifications to their rules. Return the notifications without a rule, and the results."""
         folds = session.folds
         numbers = columns.unpack(UINT32, chunk.numbers)
         plain = [number not in folds for number in numbers]

@@ -241,8 +241,8 @@ class Changes:
         self.replay = None
 
     def rebuild(self, view: View, matchers: set[int], *, everything: bool) -> None:
-        """Start resending the unconfirmed changes, and the subscriptions owned by the new `matchers` (or all, if
-        `everything`).
+        """Start resending the unconfirmed changes, and the subscriptions that the restarted `matchers` must hold. With
+        `everything`, resend all subscriptions.
         """
         for slot in view.access_points:
             self._out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))

@@ -21,7 +21,7 @@ from cluster.wire import frames
 
 FRESH_MS = 1_000
 CHECK_US = 100
-"""Estimated CPU time of a filter check in microseconds, plus one for each 100 bytes of the normal form."""
+"""Estimated base CPU time of a filter check in microseconds. Each 100 bytes of encoded filter add one more."""
 WAITING_MAX = 10_000
 ANSWERED_AT_ONCE = 20
 """Maximum filter checks answered per tick. With many attribute names, a check takes several milliseconds."""

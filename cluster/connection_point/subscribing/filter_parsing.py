@@ -30,7 +30,7 @@ from cluster.wire.frames import Define
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
-"""Limits for parsing a filter inline. Within them, parsing takes about 1 ms, and 6 ms in the worst known case."""
+"""Filters within these limits (characters; `or` branches when expanded) are parsed inline, in 1 to 6 ms."""
 
 
 class FilterParsing:
@@ -45,7 +45,7 @@ class FilterParsing:
         self._next: dict[int | None, FilterJob[Any]] = {}
         """For each connection, the parse job of its next frame."""
         self._awaited: dict[int | None, FilterJob[Any]] = {}
-        """For each connection, the job that blocked its next frame at the last attempt."""
+        """For each connection, the filter parsing job that its next frame is waiting for."""
         self._in_flight: dict[str, FilterJob[Any]] = {}
         """For each user, the job that the worker is running."""
 

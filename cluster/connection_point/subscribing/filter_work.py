@@ -30,7 +30,7 @@ At the default rate of 20 ms per second, this allows 10,000 typical filters at o
 COSTLY_US: Final = 1_000
 COSTLY_US_PER_S: Final = 50_000
 COSTLY_BURST_US: Final = 125_000
-"""The burst size of the anonymous clients' filter budget: about ten of the largest normal forms."""
+"""Microseconds of filter processing that anonymous clients may use in one burst: about ten of the largest filters."""
 LONG: Final = 100
 """An anonymous client is throttled for its parsing time only if its filter has more characters than this."""
 

@@ -45,8 +45,8 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 RENEWED_AT_ONCE = 10
 RENEWED_BYTES = 10_000
-"""Maximum number and bytes of filters recomputed per scheduling round after a permission change, about 1 ms of work.
-The last filter may exceed the bytes.
+"""After a permission change, each scheduling round rebuilds at most this many filters, or about this many bytes of
+them. That is about 1 ms of work.
 """
 RENEWALS_IN_FLIGHT = 200
 """Maximum unconfirmed updates caused by permission changes. The remaining capacity is left for client requests."""
@@ -81,11 +81,11 @@ class ReceivePermissions:
         self._waiting: deque[Session] = deque()
         """Sessions that still have subscriptions to update."""
         self._in_flight: dict[int, tuple[Session, Guard | None]] = {}
-        """The unconfirmed subscription updates by number, each with its session and the interim permission check."""
+        """Unconfirmed filter updates by change number: (session, the check that enforces its permission meanwhile)."""
         self._is_reported = True
         """Whether the coordinator has been notified that the current users file is in effect here."""
         self.renewed_shared = False
-        """Set when a subscription with a shared rule gets a new normal form. The reader must clear it."""
+        """Set when a permission change affects a shared rule's subscription. `ConditionRequests` clears it."""
 
     def own_form(self, session: Session, number: int) -> bytes:
         """Return the normal form of a subscription's filter without the user's permission.

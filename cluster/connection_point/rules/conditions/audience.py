@@ -47,7 +47,7 @@ def takes_results_only(session: Session) -> bool:
 
 
 def addressed(session: Session, chunk: Chunk) -> Chunk:
-    """Return the chunk without the matches that the session must not receive."""
+    """Filter a batch of notifications, removing the named rules' results that this session must not receive."""
     if not has_results(chunk.runs) and not takes_results_only(session):
         return chunk
     numbers = iter(columns.unpack(UINT32, chunk.numbers))
@@ -96,7 +96,7 @@ def _own_filter(session: Session, number: int) -> Tree:
 
 @lru_cache(maxsize=1024)
 def _asking(encoded: bytes, attribute: str) -> tuple[NormalForm, bool]:
-    """Return the conjunctions of a normal form that name the attribute, and whether all of them do."""
+    """Return the `or` branches of an encoded filter that mention the attribute, and whether all branches do."""
     form = decode_normal(encoded)
     asking = conjunctions_naming(form, attribute)
     return asking, len(asking) == len(form)

@@ -164,7 +164,7 @@ class ConditionRequests:
         self._out.append(Send(COORDINATOR_PEER, message))
 
     def ask_again(self) -> None:
-        """Resend the pending requests and the leases, since the coordinator may have restarted."""
+        """Resend the pending requests and the list of shared rules in use, since the coordinator may have restarted."""
         self._out.extend(Send(COORDINATOR_PEER, one.message) for one in self._asked.values() if one.answer is None)
         self._due_ms = 0
 

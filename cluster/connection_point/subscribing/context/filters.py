@@ -1,8 +1,8 @@
-"""One client's filters with context variables: the form that the matchers index, and the exact check of their matches.
+"""One client's filters that use `$name` variables (its context), such as `near(lat, lon, $lat, $lon, 500)`.
 
 The matchers index each filter with the current values and some padding (`language/slack.py`), and every match is
 rechecked here with the exact values. Subscriptions share identical predicates, so when a client with 100 filters on
-`near(lat, lon, $lat, $lon, 500)` moves, only one predicate is rebound.
+that position moves, only one predicate is rebound.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class ContextFilter:
     filings: list[Filing] = field(default_factory=list)
     """The versions of the filter that the matchers index: one, or old and new while its variables change."""
     served: Tree | None = None
-    """The filter before its variables last changed, whose retained matches were delivered; None if unknown."""
+    """The filter with the earlier `$name` values, whose retained publications were delivered; None if unknown."""
 
     def filing(self, changed: Mapping[SharedPredicate, Tree]) -> Filing:
         """Return the filter for the matchers to index, with the `changed` predicates replaced and the others kept."""
@@ -116,11 +116,11 @@ class ProposedFilter:
 
     filter: ContextFilter
     any_context: Filing | None = None
-    """The filter widened to cover all values of its variables; computed only if it now matches nothing."""
+    """The filter widened to any `$name` values, to test whether one that matches nothing now could ever match."""
 
     def jobs(self, permission: Permission, limits: FilterLimits) -> Iterator[FilterJob[NormalisedTree]]:
-        """Yield the jobs that validate the filter; the last decides. Advancing past an unfinished job runs it
-        inline.
+        """Yield the one or two jobs that validate the filter. The last job's result counts. A job that is unfinished
+        when the next is requested runs inline.
         """
         job = self.filter.filings[0].job(permission, limits)
         yield job
@@ -255,7 +255,7 @@ class ContextFilters:
     # Publications ----------------------------------------------------------------------------------------------------
 
     def admitted(self, chunk: Chunk) -> Chunk:
-        """Recheck a chunk's matches against the exact filters, and drop the notifications that have no match left."""
+        """Recheck a batch of notifications against the current `$name` values, and drop those that no longer match."""
         numbers = columns.unpack(UINT32, chunk.numbers)
         if self.by_number.keys().isdisjoint(numbers):
             return chunk

@@ -54,8 +54,8 @@ from cluster.wire.frames import Done, Refused, SetContext
 
 WAIT = 0
 REQUEST_US, BIND_US, FILE_US = 20, 10, 20
-"""Estimated CPU microseconds to accept a request, to bind a predicate, and to build or send a filter for the
-matchers.
+"""Estimated CPU microseconds to accept a request, to substitute `$name` values into one predicate, and to build or send
+one filter for the matchers.
 """
 TURN_US, ROUND_US = 500, 3000
 """CPU budgets in µs for applying new `$name` values: per client, and for all clients, in one scheduling round."""
@@ -365,7 +365,9 @@ class ContextSwitching:
         self._validity.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
-        """Once in-flight publications are matched, index only each filter's old (`keep` 0) or new (1) version."""
+        """End a change of `$name` values, during which the matchers hold two versions of each filter. Once in-flight
+        publications are matched, keep only the old (`keep` = 0) or the new (1).
+        """
         barrier = self._barrier.next
         while not self._barrier.has_passed(barrier):
             yield WAIT
@@ -384,7 +386,7 @@ class ContextSwitching:
         return FILE_US + len(form) // 100
 
     def _unconfirmed(self, filters: ContextFilters) -> deque[int]:
-        """Drop the confirmed changes from the front of `filters.changes`, and return the rest."""
+        """Return the client's filter changes from the oldest unconfirmed one on, and forget the earlier ones."""
         while filters.changes and filters.changes[0] not in self._changes.in_flight:
             filters.changes.popleft()
         return filters.changes
