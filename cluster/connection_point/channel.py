@@ -4,6 +4,9 @@ Connection points have no lanes to each other. An access point relays their mess
 dies, is replaced, or has no lane to the receiver yet. The channel splits each message into numbered segments,
 retransmits a segment until it is acknowledged, and reassembles the messages in order.
 
+A timeout or a recovery retransmits only the last segment, because the access point may just be slow, and a whole window
+would add to its backlog. If the receiver then reports a gap, the sender retransmits the missing segments.
+
 A message is delivered exactly once as long as both processes live. When a peer is restarted, the messages queued for it
 are discarded, and the parts that wait for a reply are notified so that they can start over. During a recovery the
 channel neither transmits nor delivers.
@@ -49,6 +52,9 @@ class _Stream:
     acknowledged: int = 0
     """The number of the first segment in `in_flight`."""
     retransmit_ms: int = 0
+    """When to retransmit the last segment."""
+    repaired: int = 0
+    """Segments below this number have been retransmitted for a gap since the last timeout."""
     received: int = 0
     """The number of the next segment to deliver."""
     early: dict[int, Segment] = field(default_factory=dict)
@@ -91,6 +97,8 @@ class PeerChannel:
             stream.acknowledged += 1
             stream.in_flight_bytes -= len(stream.in_flight.popleft()[0])
             stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
+        self._retransmit(stream, max(stream.acknowledged, stream.repaired), relay.acknowledged + relay.missing)
+        stream.repaired = max(stream.repaired, relay.acknowledged + relay.missing)
         if relay.data and relay.number >= stream.received:
             stream.early[relay.number] = relay.data, relay.is_last
         stream.owed_bytes += len(relay.data)  # also for a duplicate, whose acknowledgement may have been lost
@@ -109,15 +117,15 @@ class PeerChannel:
     def resume(self) -> Iterator[tuple[int, Relayed]]:
         """Retransmit after a recovery, and yield the messages that arrived during it."""
         for stream in list(self._streams.values()):
-            self._retransmit(stream)
+            self._probe(stream)
             self._fill_window(stream)
             yield from self._deliver(stream)
 
     def tick(self) -> None:
         """Retransmit overdue segments, and send the acknowledgements that were not piggybacked on data."""
         for stream in self._streams.values():
-            if stream.in_flight and self._clock.now_ms >= stream.retransmit_ms:
-                self._retransmit(stream)
+            if self._clock.now_ms >= stream.retransmit_ms:
+                self._probe(stream)
             self._fill_window(stream)
             if stream.owed_bytes and self._is_open(stream):
                 self._transmit(stream)
@@ -158,12 +166,16 @@ class PeerChannel:
             stream.in_flight.append(segment)
             stream.in_flight_bytes += len(segment[0])
 
-    def _retransmit(self, stream: _Stream) -> None:
+    def _probe(self, stream: _Stream) -> None:
         views = filter(None, (self._membership.view, self._membership.next))
-        if self._is_open(stream) and any(stream.slot in view.connection_points for view in views):
-            stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
-            for number, segment in enumerate(stream.in_flight, stream.acknowledged):
-                self._transmit(stream, number, segment)
+        if stream.in_flight and any(stream.slot in view.connection_points for view in views):
+            stream.retransmit_ms, stream.repaired = self._clock.now_ms + RETRANSMIT_MS, 0
+            end = stream.acknowledged + len(stream.in_flight)
+            self._retransmit(stream, end - 1, end)
+
+    def _retransmit(self, stream: _Stream, start: int, end: int) -> None:
+        for number in range(start, end) if self._is_open(stream) else ():
+            self._transmit(stream, number, stream.in_flight[number - stream.acknowledged])
 
     def _transmit(self, stream: _Stream, number: int = 0, segment: Segment = (b"", False)) -> None:
         """Send a segment, or by default just an acknowledgement."""
@@ -171,5 +183,6 @@ class PeerChannel:
         assert view is not None, "a segment before the first view"
         stream.owed_bytes = 0
         ends = own, self._incarnation, stream.slot, self._incarnations[stream.slot]
-        relay = Relay(*ends, stream.is_bulk, stream.received, number, *segment)
+        missing = min(stream.early) - stream.received if stream.early else 0
+        relay = Relay(*ends, stream.is_bulk, stream.received, number, *segment, missing)
         self._out.append(Send(Peer(ACCESS_POINT, access_point_of(view, own)), relay))

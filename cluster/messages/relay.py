@@ -27,3 +27,5 @@ class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
     """Part of an encoded `Relayed` message. Empty if the segment is only an acknowledgement."""
     is_last: bool
     """Whether the segment completes its message."""
+    missing: int = 0
+    """How many segments from number `acknowledged` on are missing, given that a later one has arrived."""

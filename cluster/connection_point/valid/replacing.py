@@ -242,7 +242,7 @@ class Replacing:
     def _decide(self, claim: Claim) -> None:
         """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
         if self._is_blocked(claim):
-            claim.is_paused = True
+            claim.is_paused, claim.asked_ms = True, self.now_ms
             return
         if claim.is_late and claim.again < ASKED_AGAIN:
             claim.again += 1

@@ -92,3 +92,18 @@ def test_a_message_that_arrives_during_a_recovery_is_delivered_and_acknowledged_
     sender.receive(*receiver.take())
     sender.tick(channel.RETRANSMIT_MS)
     assert not sender.out
+
+
+def test_a_timeout_retransmits_one_segment_and_a_reported_gap_all_of_them():
+    sender, receiver = End(0), End(1)
+    messages = [ToClient(number, b"x") for number in range(50)]
+    for message in messages:
+        sender.channel.send(1, message)
+    sender.take()
+    sender.tick(channel.RETRANSMIT_MS)
+    (probe,) = sender.take()
+    receiver.receive(probe)
+    receiver.tick(50)
+    sender.receive(*receiver.take())
+    receiver.receive(*sender.take())
+    assert receiver.delivered == messages
