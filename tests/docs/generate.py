@@ -1,6 +1,7 @@
 """Generates the reference pages from the source: `python -m tests.docs.generate`.
 
 Each page in PAGES has a written introduction. Only the part between its `generated` markers is replaced.
+For a page in TOPICS, that part is a table of contents, and the reference is written to a folder of the same name.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import inspect
 import json
 import re
 import typing
+from pathlib import PurePosixPath
 
 import click
 import msgspec
@@ -28,7 +30,9 @@ from cluster.users.tokens import Tokens
 from cluster.wire import frames
 from tests import manual
 from tests.docs.docstrings import definition, described, markdown, own_bases, table
+from tests.docs.pages import Topic, contents, split
 
+BEGIN = "<!-- generated:begin -->\n"
 NOTICE = "<!-- Written by `python -m tests.docs.generate`. To change this part, edit the source. -->"
 SOURCES = {"connection_point": "CP", "access_point": "AP", "matcher": "M", "exit_point": "EP", COORDINATOR: "C"}
 MQTT_TAGS = {*range(30, 40), *range(95, 100)}
@@ -135,10 +139,10 @@ def _frame(kind):
 
 
 def wire_protocol():
-    yield f"The protocol version is {frames.VERSION}."
     nested = {}
     for title, union in {"client": frames.ClientFrame, "broker": frames.ServerFrame}.items():
         yield f"## Frames sent by the {title}"
+        yield f"These frames belong to version {frames.VERSION} of the protocol."
         for kind in typing.get_args(union):
             if kind.__struct_config__.tag not in MQTT_TAGS:
                 yield from _frame(kind)
@@ -204,14 +208,75 @@ PAGES = {
     "reference/wire-protocol.md": wire_protocol,
 }
 
+TOPICS = {
+    "reference/commands.md": (
+        Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|config|completion)"),
+        Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
+        Topic("security", "Users and certificates", "kittiwake (user|tls)"),
+        Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
+        Topic("conditions", "Conditions", "kittiwake condition"),
+        Topic("diagnosis", "Diagnosing filters", "kittiwake (check|why|busiest)"),
+        Topic("analyse", "Analyses", "kittiwake analyse"),
+        Topic("output", "Matched output", "kittiwake output"),
+    ),
+    "reference/configuration.md": (
+        Topic("cluster", "Cluster settings", "Top level|layers|ray|flow|timing|transitions|metrics"),
+        Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
+        Topic("storage", "Storage settings", "durable|valid|output"),
+        Topic("web", "Web settings", "web"),
+    ),
+    "reference/policies.md": (
+        Topic("general", "General policy keys", "Top level|`(metadata|slo|cost|forecast|transition|guards|fallback)"),
+        Topic("layers", "Layers and triggers", "`layers"),
+    ),
+    "reference/sdk-api.md": (
+        Topic("functions", "Connecting, and other functions", "Functions"),
+        Topic("subscribing", "Subscribing", r"Client\.(subscribe\w*|notifications|\w*context|take_up|fit|close_held)"),
+        Topic("client", "The client and publishing", "Client|DefinedCondition|Limits"),
+        Topic("notifications", "Subscriptions and notifications", r"Notifications?|Stream|Subscription\w*"),
+        Topic("filters", "Filters", r"Explanation|Expression|Filter|FilterLimits|Fit|Misfit"),
+        Topic("blocking", "The blocking client", r"Blocking\w+"),
+        Topic("errors", "Errors", r"\w+Error"),
+    ),
+    "reference/wire-protocol.md": (
+        Topic("client", "Client frames", "Frames sent by the client"),
+        Topic("broker", "Broker frames", "Frames sent by the broker"),
+        Topic("structures", "Structures within frames", "Nested structures"),
+    ),
+}
+
+
+def _generated_part(paragraphs):
+    return BEGIN + "\n\n".join(filter(None, [NOTICE, *paragraphs, "<!-- generated:end -->\n"]))
+
 
 def current(name):
-    """Return a page with its generated part brought up to date."""
-    introduction, marker, _ = manual.page(name).partition("<!-- generated:begin -->\n")
+    """Return the up-to-date text of a page in PAGES and of its topic pages, by path below docs/."""
+    introduction, marker, _ = manual.page(name).partition(BEGIN)
     assert marker, f"docs/{name} has no generated part"
-    return introduction + marker + "\n\n".join(filter(None, [NOTICE, *PAGES[name](), "<!-- generated:end -->\n"]))
+    if name not in TOPICS:
+        return {name: introduction + _generated_part(PAGES[name]())}
+    index = PurePosixPath(name)
+    pages = split(PAGES[name](), TOPICS[name])
+    texts = {name: introduction + _generated_part([contents(index.stem, pages)])}
+    back = f"This page is part of the reference [{introduction.splitlines()[0].removeprefix('# ')}](../{index.name})."
+    for topic, paragraphs in pages.items():
+        texts[f"{index.with_suffix('')}/{topic.file}.md"] = (
+            f"# {topic.title}\n\n{back}\n\n{_generated_part(paragraphs)}"
+        )
+    return texts
+
+
+def topic_files(name):
+    """Return the topic pages of a page in PAGES that exist on disk."""
+    return sorted((manual.DOCS / name).with_suffix("").glob("*.md"))
 
 
 if __name__ == "__main__":
     for name in PAGES:
-        (manual.DOCS / name).write_text(current(name), encoding="utf-8")
+        texts = current(name)
+        for file in topic_files(name):
+            file.unlink()
+        for path, text in texts.items():
+            (manual.DOCS / path).parent.mkdir(exist_ok=True)
+            (manual.DOCS / path).write_text(text, encoding="utf-8")

@@ -5,13 +5,36 @@ import pytest
 from actors.commands.settings import sections
 from tests import manual
 from tests.docs.docstrings import markdown
-from tests.docs.generate import PAGES, current
+from tests.docs.generate import PAGES, TOPICS, current, topic_files
+from tests.docs.pages import Topic, contents, split
+
+PAGE_BYTES = 16 * 1024
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_the_page_is_current(name):
-    is_current = manual.page(name) == current(name)
+    on_disk = [name, *(file.relative_to(manual.DOCS).as_posix() for file in topic_files(name))]
+    is_current = {path: manual.page(path) for path in on_disk} == current(name)
     assert is_current, f"docs/{name} is out of date; run `python -m tests.docs.generate`"
+
+
+@pytest.mark.parametrize("name", TOPICS)
+def test_topic_pages_are_short(name):
+    too_long = [file.name for file in topic_files(name) if file.stat().st_size > PAGE_BYTES]
+    assert not too_long, "add a topic to TOPICS in tests/docs/generate.py"
+
+
+def test_sections_go_to_their_topics_and_links_follow():
+    fruit, tools = Topic("fruit", "Fruit", "Apple|Pear"), Topic("tools", "Tools", "Saw")
+    pages = split(["## Apple", "### Core", "### Saw", "Cuts a [pear](#pear).", "### Pearl", "## Pear"], [fruit, tools])
+    assert pages == {
+        fruit: ["## Apple", "### Core", "## Pear"],
+        tools: ["## Saw", "Cuts a [pear](fruit.md#pear).", "## Pearl"],
+    }
+    assert manual.table(contents("shop", pages) + "\n", "page", "sections")[0] == [
+        "[Fruit](shop/fruit.md)",
+        "[Apple](shop/fruit.md#apple), [Pear](shop/fruit.md#pear)",
+    ]
 
 
 def test_every_setting_has_a_description():

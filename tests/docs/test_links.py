@@ -7,6 +7,8 @@ from functools import cache
 import pytest
 
 from actors.commands.settings import sections
+from tests.docs.generate import TOPICS
+from tests.docs.pages import anchor
 from tests.manual import DOCS, ROOT, blocks, page
 
 PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
@@ -29,13 +31,13 @@ def links(path):
 def anchors(path):
     """Return the anchors that GitHub derives from a page's headings."""
     headings = re.findall(r"^#+ (.+)", prose(path), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {anchor(heading) for heading in headings}
 
 
 def resolves(link, folder, same_page=None):
-    file, _, anchor = link.partition("#")
+    file, _, fragment = link.partition("#")
     target = (folder / file).resolve() if file else same_page
-    return target.exists() and (not anchor or anchor in anchors(target))
+    return target.exists() and (not fragment or fragment in anchors(target))
 
 
 def source_files(*folders):
@@ -67,7 +69,8 @@ def test_cited_settings_exist(path):
 
 def test_the_index_lists_every_page():
     index = DOCS / "README.md"
-    assert set(DOCS.rglob("*.md")) - {index} == {DOCS / link for link in links(index)}
+    topic_pages = {DOCS / name.removesuffix(".md") / f"{topic.file}.md" for name in TOPICS for topic in TOPICS[name]}
+    assert set(DOCS.rglob("*.md")) - {index} - topic_pages == {DOCS / link for link in links(index)}
 
 
 def test_the_source_cites_only_pages_that_exist():
