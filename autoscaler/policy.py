@@ -32,7 +32,11 @@ LayerName = Literal["connection_point", "access_point", "matcher", "exit_point"]
 
 
 class Burn(Settings, frozen=True):
-    """A burn rate alert, which fires when the error budget is used at `factor` times the sustainable rate."""
+    """A burn rate alert, which fires when the error budget is used at `factor` times the sustainable rate.
+
+    window_s: the period over which the burn rate is measured.
+    factor: the burn rate at which the alert fires. At a rate of 1, exactly the error budget is used.
+    """
 
     window_s: Seconds
     factor: Annotated[float, Meta(gt=0, le=1000)]
@@ -52,6 +56,8 @@ class Objective(Settings, frozen=True):
     point. `subscribe_ack_ms` runs from receiving a subscription until acknowledging it.
     quantile, target: this fraction of the latencies in `window_s` should be at most `target` ms.
     budget: the fraction of latencies that may exceed the target. Defaults to 1 - quantile.
+    name: the name by which `slo` triggers refer to this objective.
+    window_s: the period over which the quantile is measured.
     """
 
     name: Name
@@ -72,7 +78,13 @@ class Objective(Settings, frozen=True):
 
 
 class Prices(Settings, frozen=True):
-    """The hourly price of one replica of each layer, in `currency`."""
+    """The hourly price of one replica of each layer, in `currency`.
+
+    connection_point: the hourly price of one connection point.
+    access_point: the hourly price of one access point.
+    matcher: the hourly price of one matcher.
+    exit_point: the hourly price of one exit point.
+    """
 
     connection_point: Money = 0
     access_point: Money = 0
@@ -87,6 +99,8 @@ class Cost(Settings, frozen=True):
     max_per_million_notifications: the maximum price of a million notifications at the current rate.
     min_efficiency: the minimum predicted speed-up divided by the slice count. 0 disables the check.
     min_marginal_speedup: the minimum predicted relative gain per added slice. 0 disables the check.
+    currency: the label of all prices in explanations. Prices are not converted.
+    on_conflict: whether an SLO trigger (`slo`) or a cost limit (`cost`) wins when the two disagree.
     """
 
     currency: Annotated[str, Meta(min_length=1, max_length=8)] = "EUR"
@@ -104,10 +118,12 @@ class Cost(Settings, frozen=True):
 class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
     """Resizes the layer to reach `target` utilisation when its busiest slice is outside `min` to `max`.
 
-    `min` and `max` default to the target minus and plus the layer's tolerance.
-
     Connection points grow by one at a time, and only when even the least busy one is above `max`. Clients stay
     connected where they are, so a new connection point only helps later clients.
+
+    target: the desired fraction of time that a slice is busy.
+    min: the utilisation below which the layer shrinks. Defaults to target * (1 - tolerance.down).
+    max: the utilisation above which the layer grows. Defaults to target * (1 + tolerance.up).
     """
 
     target: Share
@@ -120,13 +136,18 @@ class Slo(Settings, frozen=True, tag_field="type", tag="slo"):
 
     The bottleneck is the busiest layer, or the one with the largest backlog. No layer with this trigger shrinks during
     the alert.
+
+    name: the name of an objective in the policy's `slo` list.
     """
 
     name: Name
 
 
 class Queue(Settings, frozen=True, tag_field="type", tag="queue"):
-    """Sizes the layer as total backlog / target_per_replica, like Ray Serve's target_ongoing_requests."""
+    """Sizes the layer as total backlog / target_per_replica, like Ray Serve's target_ongoing_requests.
+
+    target_per_replica: the desired backlog per slice, in the unit of `metric`.
+    """
 
     target_per_replica: Annotated[float, Meta(gt=0)]
     metric: Literal["lane_backlog", "lane_backlog_bytes"] = "lane_backlog"
@@ -140,6 +161,9 @@ class SplitMerge(Settings, frozen=True, tag_field="type", tag="split_merge"):
 
     min_window_s: the minimum time that a window spans.
     max_window_s: after this time a window counts even with fewer publications, so that an idle cluster shrinks too.
+    split_above_ms: the match time per publication above which a partition is added.
+    merge_below_ms: the match time per publication below which a partition is removed.
+    window_n: the number of recent publications whose match times form a window.
     """
 
     split_above_ms: Milliseconds
@@ -153,6 +177,8 @@ class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
     """Sizes the layer as its total subscriptions (matchers only) or resident bytes / target_per_replica.
 
     For matchers the total counts one copy of each partition, and the result is the minimum number of partitions.
+
+    target_per_replica: the desired number of subscriptions or bytes per slice, depending on `metric`.
     """
 
     target_per_replica: Annotated[float, Meta(gt=0)]
@@ -160,13 +186,20 @@ class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
 
 
 class ConnectionCount(Settings, frozen=True, tag_field="type", tag="connections"):
-    """Sizes the connection point layer as connected clients / target_per_replica. Existing clients do not move."""
+    """Sizes the connection point layer as connected clients / target_per_replica. Existing clients do not move.
+
+    target_per_replica: the desired number of clients per connection point.
+    """
 
     target_per_replica: Annotated[float, Meta(gt=0)]
 
 
 class Ratio(Settings, frozen=True, tag_field="type", tag="ratio"):
-    """Requires at least one slice for every `one_per` slices of another layer. Every matcher copy counts."""
+    """Requires at least one slice for every `one_per` slices of another layer. Every matcher copy counts.
+
+    of: the other layer, which is `connection_point`, `access_point`, `matcher` or `exit_point`.
+    one_per: how many slices of the other layer require one slice of this layer.
+    """
 
     of: LayerName
     one_per: Annotated[float, Meta(gt=0)]
@@ -179,7 +212,11 @@ Trigger = Utilization | Slo | Queue | SplitMerge | MemoryUse | ConnectionCount |
 
 
 class Rate(Settings, frozen=True):
-    """Limits the size change per `period_s`, in replicas or in percent of the size at the period's start."""
+    """Limits the size change per `period_s`, in replicas or in percent of the size at the period's start.
+
+    value: the largest change per period, in the unit given by `type`.
+    period_s: the length of the sliding period over which changes are added up.
+    """
 
     type: Literal["percent", "replicas"]
     value: Annotated[float, Meta(gt=0)]
@@ -218,7 +255,11 @@ class Behavior(Settings, frozen=True):
 
 
 class Tolerance(Settings, frozen=True):
-    """The layer keeps its size while the unrounded proposal differs from it by at most this fraction."""
+    """The layer keeps its size while the unrounded proposal differs from it by at most this fraction.
+
+    up: the largest proposed growth that is ignored, as a fraction of the current size.
+    down: the largest proposed shrinking that is ignored, as a fraction of the current size.
+    """
 
     up: Annotated[float, Meta(ge=0, lt=1)] = 0.1
     down: Annotated[float, Meta(ge=0, lt=1)] = 0.1
@@ -230,6 +271,8 @@ class LayerPolicy(Settings, frozen=True):
     initial_replicas: the size of a new cluster. Defaults to the size in the cluster's configuration.
     upscaling_factor, downscaling_factor: the fraction of a proposed change to apply at once, at least one slice.
     upscale_delay_s, downscale_delay_s: how long a change in this direction must be proposed continuously.
+    min_replicas: the smallest number of slices that the autoscaler may choose.
+    max_replicas: the largest number of slices that the autoscaler may choose.
     """
 
     triggers: Annotated[tuple[Trigger, ...], Meta(min_length=1)]
@@ -286,7 +329,13 @@ class LayerPolicies(Settings, frozen=True):
 
 
 class Scheduled(Settings, frozen=True):
-    """Keeps a layer at `min_replicas` or more for `for_s` after each match of `cron`, in the policy's timezone."""
+    """Keeps a layer at `min_replicas` or more for `for_s` after each match of `cron`, in the policy's timezone.
+
+    cron: when the period starts, as a cron expression with five fields, such as `0 7 * * 1-5`.
+    layer: the layer to scale, which is `connection_point`, `access_point`, `matcher` or `exit_point`.
+    min_replicas: the minimum number of slices during the period.
+    for_s: the length of the period.
+    """
 
     cron: Annotated[str, Meta(min_length=9, max_length=128)]
     layer: LayerName
@@ -374,7 +423,13 @@ class Guards(Settings, frozen=True):
 
 
 class FallbackReplicas(Settings, frozen=True):
-    """The fallback size of each layer. Omitted layers keep their size."""
+    """The fallback size of each layer. Omitted layers keep their size.
+
+    connection_point: the fallback number of connection points.
+    access_point: the fallback number of access points.
+    matcher: the fallback number of matchers.
+    exit_point: the fallback number of exit points.
+    """
 
     connection_point: Replicas | None = None
     access_point: Replicas | None = None
@@ -386,6 +441,7 @@ class Fallback(Settings, frozen=True):
     """The size to use when a layer's triggers have had no signals for `failure_threshold` consecutive evaluations.
 
     behavior: as in KEDA; `current` keeps the size. A fallback never shrinks a layer.
+    failure_threshold: how many consecutive evaluations without signals activate the fallback.
     """
 
     failure_threshold: Amount = 3
@@ -394,7 +450,10 @@ class Fallback(Settings, frozen=True):
 
 
 class Metadata(Settings, frozen=True):
-    """Identifies the policy. `name` appears in explanations and metrics."""
+    """Identifies the policy.
+
+    name: the policy's name in explanations and metrics.
+    """
 
     name: Name
 
@@ -404,6 +463,10 @@ class ScalingPolicy(Settings, frozen=True):
 
     mode: `auto` resizes the cluster, `advise` only reports decisions, and `manual` makes no decisions.
     paused: suspends autoscaling until it is resumed.
+    evaluate_interval_s: the time between two scaling decisions.
+    metrics_interval_s: the time between two metrics reports of a slice. Replaces the cluster's `metrics.interval_ms`.
+    look_back_period_s: the period over which metrics are averaged. Must be at least `metrics_interval_s`.
+    timezone: the IANA time zone, such as `Europe/Madrid`, of schedules, excluded periods and explanations.
     """
 
     apiVersion: Literal["kittiwake/v1"]

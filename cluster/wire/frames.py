@@ -80,6 +80,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """The login request. It must be the first frame, and at most 4 kB."""
 
     version: int
+    """The client's protocol version. The broker answers a version that it does not support with Bye `version`."""
     client_id: str
     """1 to 128 printable bytes, shown to subscribers as the publisher's name.
 
@@ -106,6 +107,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     session: int = 0
     """The durable session's number at the last login, or 0. If it differs now, the broker lists the subscriptions."""
     user: str = ""
+    """The user name, or "" for a login without one."""
     password: str = ""
     """The user's secret, password or token. Empty with a client certificate or without authentication."""
     folds: bool = False
@@ -143,6 +145,7 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     lengths: bytes
     """uint32 per publication: its size in `payload`."""
     payload: bytes
+    """The publications, concatenated. Each publication is one MessagePack map."""
     valid_for_ms: int = 0
     """How long after acceptance the publications are retained for new subscriptions with `initial="valid"`.
 
@@ -163,6 +166,7 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     """Open the subscription `number`, or atomically replace its filter if it is already open."""
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     number: int
     """Chosen by the client, below 2**20, and kept across reconnects.
 
@@ -192,7 +196,9 @@ class Unsubscribe(Frame, frozen=True, array_like=True, tag=4, gc=False):
     """Close the subscription `number`. No notifications for it follow the Done reply."""
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     number: int
+    """The number of the subscription to close."""
 
 
 class Consumed(Frame, frozen=True, array_like=True, tag=5, gc=False):
@@ -202,6 +208,7 @@ class Consumed(Frame, frozen=True, array_like=True, tag=5, gc=False):
     """
 
     count: int
+    """The total number of consumed notifications, or the acknowledged position in a durable session."""
 
 
 class Pong(Frame, frozen=True, array_like=True, tag=6, gc=False):
@@ -255,9 +262,11 @@ class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
     """
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     instance: int | None
     """The client instance that published it, or None for any."""
     sequence: int
+    """The sequence number of the publication to withdraw. Ignored if `key` is given."""
     key: str = ""
     """If not empty, withdraw the publication retained under this key instead, from any publisher."""
 
@@ -271,6 +280,7 @@ class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
     """
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     numbers: bytes
     """uint32 numbers of all paused subscriptions."""
     kept: bytes
@@ -284,16 +294,20 @@ class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
     """Ask whether a subscription can match publications like the recent ones. Requires `Welcome.judges`."""
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     number: int
+    """The number of the open subscription to check."""
 
 
 class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     """Define, remove or list conditions (`cluster/conditions/`). Requires `Welcome.defines`."""
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     action: Literal["define", "replace", "remove", "list"]
     """`define` is refused if the name already has a different definition, whereas `replace` overwrites it."""
     name: str = ""
+    """The name of the condition to define, replace or remove."""
     filter: str = ""
     """The condition's filter, followed by `then` and a rule, as in the Subscribe frame."""
     of: list[str] = []
@@ -307,13 +321,16 @@ class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
     """
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     number: int
+    """The number of the open subscription whose rule should emit its state."""
 
 
 class SetContext(Frame, frozen=True, array_like=True, tag=14, gc=False):
     """Atomically set the `$name` variables used in the client's filters. Requires `Welcome.context`."""
 
     request: int
+    """The id that the client chose for this request. The reply repeats the id."""
     values: dict[str, bool | int | float | str | None]
     """The values of the filters' `$name` variables, by name without the dollar sign. None removes a variable."""
     whole: bool = False
@@ -327,6 +344,7 @@ class RenewToken(Frame, frozen=True, array_like=True, tag=21, gc=False):
     """
 
     token: str
+    """The new login token."""
 
     def __repr__(self) -> str:
         """Omit the token, because frames can appear in logs."""
@@ -344,6 +362,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """The reply to a successful login, with the broker's limits and capabilities."""
 
     version: int
+    """The broker's protocol version."""
     session: int
     """The session number. A durable session keeps it across connections."""
     heartbeat_ms: int
@@ -353,10 +372,13 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     publish_window_bytes: int
     """Maximum payload bytes of unacknowledged publications."""
     frame_bytes: int
-    """Maximum bytes per frame. The next three fields are also limits from the `client_limits` settings."""
+    """Maximum bytes per frame."""
     attributes: int
+    """Maximum attributes per publication."""
     string_bytes: int
+    """Maximum bytes per string value."""
     subscriptions: int
+    """Maximum open subscriptions per client."""
     resumed: bool = False
     """Whether the durable session already existed."""
     held: bytes = b""
@@ -386,10 +408,12 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
-    """The reply to RenewToken, with the new time until expiry. `refusal` is the reason for a rejection, or ""."""
+    """The reply to RenewToken."""
 
     ends_in_ms: int | None
+    """Time until the login expires, or None if the login does not expire."""
     refusal: str = ""
+    """Why the new token was rejected, or "" if the token was accepted."""
 
 
 class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
@@ -398,8 +422,9 @@ class Acknowledged(Frame, frozen=True, array_like=True, tag=66, gc=False):
     upto: int
     """0 if nothing was published on this connection yet, in which case the frame only updates the credit."""
     window: int
-    """The new maximum number of unacknowledged publications. `window_bytes` limits their size."""
+    """The new maximum number of unacknowledged publications."""
     window_bytes: int
+    """The new maximum payload bytes of unacknowledged publications."""
     rejected: list[tuple[int, str]]
     """(sequence, reason) of undelivered publications.
 
@@ -414,21 +439,24 @@ class Done(Frame, frozen=True, array_like=True, omit_defaults=True, tag=67, gc=F
     """The request has taken effect. For example, a new subscription matches everything published from now on."""
 
     request: int
+    """The id of the request that this frame answers."""
     warning: str = ""
     """Explains why the subscription will not receive some of the publications that it asks for."""
 
 
 class Refused(Frame, frozen=True, array_like=True, tag=68, gc=False):
-    """The request failed and changed nothing.
-
-    `position` and `limit` are as in FilterError. With the code `policy`, the position refers to the policy's text.
-    """
+    """The request failed and changed nothing."""
 
     request: int
+    """The id of the request that this frame answers."""
     code: str
+    """The kind of error, for programs, such as `filter`, `policy` or `permission`."""
     reason: str
+    """The error message, for people."""
     position: int | None
+    """The character index of the error in the filter (in the policy, for the code `policy`), or None."""
     limit: int | None
+    """The limit that the request exceeded, or None."""
 
 
 class Facts(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -473,6 +501,7 @@ class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
     numbers: bytes
     """uint32 numbers of the matching subscriptions, concatenated."""
     payload: bytes
+    """The publications, concatenated. Each publication is one MessagePack map."""
     positions: bytes = b""
     """Durable sessions only: each notification's uint64 position in the session's queue, from 1.
 
@@ -504,6 +533,7 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     closed          the durable subscription was closed, so this is not a loss
     """
     notifications: int
+    """How many notifications were dropped."""
     counts: list[tuple[int, int]]
     """(subscription number, count) pairs. A notification is counted for every subscription that it matched."""
     positions: bytes = b""
@@ -533,7 +563,9 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
     durable      the durable session that Hello requested cannot be provided
     """
     reason: str
+    """Why the connection closes, as a message for people."""
     address: str = ""
+    """With the code `redirect`, the host:port to connect to instead. Otherwise ""."""
 
 
 class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):
@@ -543,12 +575,14 @@ class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):
     """
 
     addresses: list[str]
+    """The host:port of each connection point that the client may migrate to."""
 
 
 class Held(Frame, frozen=True, array_like=True, tag=74, gc=False):
-    """Lists some of the subscriptions that a resumed durable session holds, as (number, filter text, policy)."""
+    """Lists some of the subscriptions that a resumed durable session holds."""
 
     subscriptions: list[tuple[int, str, str]]
+    """(number, filter text, slow-consumer policy) of each subscription."""
 
 
 class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
@@ -560,19 +594,26 @@ class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
     """
 
     number: int
+    """The number of the subscription that the publications match."""
     last: bool
     """Whether this is the final batch, which may be empty."""
     runs: list[tuple[str, int, int]]
+    """(publisher, instance, acceptance time in Unix microseconds) for each run of consecutive publications."""
     run: bytes
+    """uint32 per publication: the index of its publisher's entry in `runs`."""
     sequence: bytes
+    """uint64 per publication: the sequence number given by the publisher."""
     lengths: bytes
+    """uint32 per publication: its size in `payload`."""
     payload: bytes
+    """The publications, concatenated. Each publication is one MessagePack map."""
 
 
 class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A named rule that the cluster runs and whose results it publishes."""
 
     name: str
+    """The condition's name."""
     text: str
     """The filter and the rule."""
     of: tuple[str, ...]
@@ -588,17 +629,21 @@ class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
-    """The reply to Define, with the conditions that were defined, removed or listed."""
+    """The reply to Define."""
 
     request: int
+    """The id of the request that this frame answers."""
     conditions: list[DefinedCondition]
+    """The conditions that were defined, removed or listed."""
 
 
 class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):
     """The reply to CheckFit: whether the subscription can match publications like the recent ones."""
 
     request: int
+    """The id of the request that this frame answers."""
     possible: bool
+    """Whether publications with the recently seen attribute names and types could match the filter."""
     publications: int
     """The number of recent publications examined."""
     misfits: list[tuple[str, int, int, list[str], list[str], str]]

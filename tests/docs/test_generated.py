@@ -1,8 +1,9 @@
 """The generated reference pages agree with the source."""
 
+import re
+
 import pytest
 
-from actors.commands.settings import sections
 from tests import manual
 from tests.docs.docstrings import markdown
 from tests.docs.generate import PAGES, TOPICS, current, topic_files
@@ -37,9 +38,10 @@ def test_sections_go_to_their_topics_and_links_follow():
     ]
 
 
-def test_every_setting_has_a_description():
-    missing = [f"{section.key}.{one.key}" for section in sections() for one in section.settings if not one.meaning]
-    assert not missing, "add `key: description` to the docstring of the section's class in cluster/config/"
+@pytest.mark.parametrize("name", PAGES)
+def test_every_key_and_field_has_a_description(name):
+    missing = re.findall(r"^\| (`.+?`) .*\|  \|$", "\n".join(PAGES[name]()), re.MULTILINE)
+    assert not missing, "add a string below the field, or `key: description` to the docstring of its class"
 
 
 def test_docstrings_become_markdown():
