@@ -23,8 +23,9 @@ from actors.commands.user_list import show_users
 from actors.startup.run_files import running
 from actors.storage.users_file import UsersReader
 from cluster.config import Config
-from cluster.users.document import NAME, NAME_RULE, User, UsersDocument
+from cluster.users.document import User, UsersDocument
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
+from cluster.users.names import user_name_error
 from cluster.users.secrets import (
     MADE_BYTES,
     SALT_BYTES,
@@ -43,6 +44,12 @@ password_option = click.option(
     "asks",
     is_flag=True,
     help="Prompt for a password, or read it from piped stdin. Default: generate and print a secret.",
+)
+weak_option = click.option(
+    "--weak",
+    is_flag=True,
+    help=f"With --password: accept fewer than {PASSWORD_CHARACTERS} characters, for a device whose firmware fixes the "
+    "password. `kittiwake up` names such users.",
 )
 
 
@@ -66,12 +73,31 @@ def user(ctx: click.Context) -> None:
 @click.argument("name")
 @click.option("--role", metavar="ROLE", help="The user's role, as defined in users.yaml.")
 @password_option
+@weak_option
 @click.option(
     "--certificate", metavar="HOST", help="Log in with a client certificate for this name instead of a secret."
 )
+@click.option("--anonymous", is_flag=True, help="Treat all clients that connect without a user name as this user.")
+@click.option(
+    "--listener",
+    "listeners",
+    metavar="NAME",
+    multiple=True,
+    help="Allow the user only on this listener: a name from mqtt.listeners, mqtt (mqtt.port) or sdk. Repeatable.",
+)
 @click.option("--yes", is_flag=True, help="For the first user: disconnect anonymous clients without confirmation.")
 @cluster_option
-def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: bool, config_path: str | None) -> None:
+def add(
+    name: str,
+    role: str | None,
+    asks: bool,
+    weak: bool,
+    certificate: str | None,
+    anonymous: bool,
+    listeners: tuple[str, ...],
+    yes: bool,
+    config_path: str | None,
+) -> None:
     """Add a user and print the generated secret to stdout. The secret cannot be shown again.
 
     Adding the first user creates users.yaml with the roles operator (all permissions), publisher and subscriber.
@@ -79,9 +105,12 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
     \b
     kittiwake user add pza-espana --role publisher
     kittiwake user add maria --role operator --password
+    kittiwake user add guest --role subscriber --anonymous
     """
     if asks and certificate is not None:
         raise click.UsageError("--password and --certificate exclude each other")
+    if anonymous and (asks or certificate is not None):
+        raise click.UsageError("an --anonymous user has neither --password nor --certificate")
     config = _config(config_path)
     path = config.users_file
     is_new = read_text(path) == NEW_FILE
@@ -90,8 +119,8 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
         roles, users = names_in(text, source)
         if name in users:
             raise CommandFailure(f"{name} is a user already; `kittiwake user rotate {name}` gives another secret")
-        if NAME.fullmatch(name) is None:
-            raise CommandFailure(f"{name!r}: {NAME_RULE}")
+        if reason := user_name_error(name):
+            raise CommandFailure(f"{name!r}: {reason}")
         if role not in roles:
             wrong = "which role?" if role is None else f"there is no role {role!r}."
             there = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
@@ -100,8 +129,14 @@ def add(name: str, role: str | None, asks: bool, certificate: str | None, yes: b
     check(read_text(path), str(path))
     if not yes:
         _confirm(run(lambda _: open_connections(config)))
-    stored, shown = (None, None) if certificate is not None else _new_secret(asks)
-    added = User(role=str(role), secrets=() if stored is None else (str(stored),), certificate=certificate)
+    stored, shown = (None, None) if certificate is not None or anonymous else _new_secret(asks, weak)
+    added = User(
+        role=str(role),
+        secrets=() if stored is None else (str(stored),),
+        certificate=certificate,
+        anonymous=anonymous,
+        listeners=listeners,
+    )
 
     def edit(text: str, source: str) -> str:
         check(text, source)  # another command may have changed the file before we locked it
@@ -135,8 +170,9 @@ def list_users(config_path: str | None, as_json: bool) -> None:
     help="How long the old secrets remain valid, such as 24h. Default: they are revoked immediately.",
 )
 @password_option
+@weak_option
 @cluster_option
-def rotate(name: str, keep_s: float, asks: bool, config_path: str | None) -> None:
+def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | None) -> None:
     """Replace a user's secret and print the new one to stdout.
 
     \b
@@ -144,7 +180,7 @@ def rotate(name: str, keep_s: float, asks: bool, config_path: str | None) -> Non
     """
     config = _config(config_path)
     _user_in(users_of(config.users_file), name)
-    stored, shown = _new_secret(asks)
+    stored, shown = _new_secret(asks, weak)
     now_ms = time.time_ns() // 1_000_000
 
     def rotated(one: User, roles: Collection[str]) -> User:
@@ -187,7 +223,7 @@ def remove(name: str, config_path: str | None) -> None:
     def edit(text: str, source: str) -> str:
         document = UsersReader(config.users_file).read(text)
         _user_in(document, name)
-        if len(document.users) == 1 and document.tokens is None and document.hook is None:
+        if len(document.users) == 1 and not document.has_guests:
             raise CommandFailure(
                 f"{name} is the last user. `kittiwake user disable {name}` keeps everybody out; without the file "
                 f"{source} the cluster is open to all when it starts the next time"
@@ -222,6 +258,7 @@ def role(name: str, role: str, config_path: str | None) -> None:
 @click.option("--publish", metavar="JSON", help="May the user publish this reading?")
 @click.option("--receive", metavar="JSON", help="May the user receive this reading?")
 @click.option("--filter", metavar="FILTER", help="What does the user get for this filter?")
+@click.option("--client-id", metavar="ID", default="", help="The MQTT client id, for a role that uses {client}.")
 @cluster_option
 @click.pass_context
 def check(
@@ -230,6 +267,7 @@ def check(
     publish: str | None,
     receive: str | None,
     filter: str | None,
+    client_id: str,
     config_path: str | None,
 ) -> None:
     """Check a user's permissions and explain the result. Exit code 0 if allowed, 1 if not. Needs no cluster.
@@ -241,7 +279,7 @@ def check(
     """
     config = _config(config_path)
     document = users_of(config.users_file)
-    found = verdicts(document, name, _user_in(document, name), publish, receive, filter, config)
+    found = verdicts(document, name, _user_in(document, name), publish, receive, filter, config, client_id)
     for verdict in found:
         click.echo(verdict.text)
     ctx.exit(0 if all(verdict.allowed for verdict in found) else 1)
@@ -286,15 +324,18 @@ def _confirm(connections: int) -> None:
     click.confirm(f"This is the first user: {warning}. Go on?", abort=True, err=True)
 
 
-def _new_secret(asks: bool) -> tuple[StoredSecret, str | None]:
+def _new_secret(asks: bool, accepts_weak: bool) -> tuple[StoredSecret, str | None]:
     """Return the hash of a new secret or password, and the secret itself if it was generated."""
     if not asks:
+        if accepts_weak:
+            raise click.UsageError("--weak needs --password")
         made = made_secret(secrets.token_bytes(MADE_BYTES))
         return stored_secret(made), made
     if sys.stdin.isatty():
         password: str = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
     else:
         password = sys.stdin.readline().rstrip("\r\n")
-    if len(password) < PASSWORD_CHARACTERS:
-        raise CommandFailure(f"a password has {PASSWORD_CHARACTERS} characters at least")
-    return stored_password(password, secrets.token_bytes(SALT_BYTES)), None
+    is_weak = len(password) < PASSWORD_CHARACTERS
+    if is_weak and not accepts_weak:
+        raise CommandFailure(f"a password has {PASSWORD_CHARACTERS} characters at least; --weak accepts a shorter one")
+    return stored_password(password, secrets.token_bytes(SALT_BYTES))._replace(is_weak=is_weak), None

@@ -42,13 +42,14 @@ def verdicts(
     receive: str | None,
     filter: str | None,
     config: Config,
+    client: str = "",
 ) -> list[Verdict]:
     """Run each requested permission check, or describe the user's role if none is requested.
 
     Raises:
         CommandFailure: A reading or the filter is invalid.
     """
-    permission = Permission(name, user.role, document.roles[user.role])
+    permission = Permission(name, user.role, document.roles[user.role], client)
     found = []
     if user.disabled:
         found.append(Verdict(False, f"no: {name} is disabled"))

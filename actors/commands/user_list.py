@@ -14,6 +14,7 @@ from actors.commands.user_change import admin_for, users_of
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import User
+from cluster.users.secrets import parse_secret
 from cluster.users.usage import Usage
 
 MEASURE_S = 1.1
@@ -72,8 +73,13 @@ def _cells(usage: Usage) -> tuple[str, ...]:
 def _logs_in_by(one: User) -> str:
     ways = []
     for text in one.secrets:
-        kind, _, until = text.partition(" until ")
-        ways.append(("a password" if kind.startswith("scrypt") else "a secret") + (f" until {until}" if until else ""))
+        secret, until = parse_secret(text), text.partition(" until ")[2]
+        kind = "a password" if secret.iterations is None else "a Mosquitto password"
+        kind = "a weak password" if secret.is_weak else kind if secret.salt else "a secret"
+        ways.append(kind + (f" until {until}" if until else ""))
+    if one.anonymous:
+        ways.append("nothing (anonymous)")
     if one.certificate:
         ways.append(f"the certificate of {one.certificate}")
-    return ("disabled: " if one.disabled else "") + (", ".join(ways) or "a token")
+    where = f" on {', '.join(one.listeners)}" if one.listeners else ""
+    return ("disabled: " if one.disabled else "") + (", ".join(ways) or "a token") + where

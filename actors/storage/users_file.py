@@ -28,6 +28,7 @@ from cluster.errors import ConfigError, KittiwakeError
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
 from cluster.users.permission import role_warnings
+from cluster.users.weak_logins import login_warnings
 
 LOCK_S = 20.0
 POLL_S = 1.0
@@ -175,7 +176,7 @@ class UsersFile:
         self._version, self._is_due = state["version"], False
 
     def _warn(self, document: UsersDocument) -> None:
-        former, self._warnings = self._warnings, role_warnings(document.roles)
+        former, self._warnings = self._warnings, [*role_warnings(document.roles), *login_warnings(document)]
         for warning in self._warnings:
             if warning not in former:
                 self._say(f"{self._path}: {warning}")

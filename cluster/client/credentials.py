@@ -85,4 +85,6 @@ def drawn_client_id(user: str, *, known_later: bool) -> str:
         known_later: Whether a certificate or token identifies the user, so that the broker must prefix the user name.
     """
     number = secrets.token_hex(8)
+    if "/" in user or "%" in user:
+        return f"/{number}"  # the broker prefixes the encoded user name
     return f"{user}/{number}" if user or known_later else f"client-{number}"

@@ -176,7 +176,7 @@ def _narrowed(definition: Definition) -> Tree:
         # Exclude condition results. If a condition matched its own results, a full queue would deadlock it.
         parts.append(tree_of_text(f"missing {SCOPE_ATTRIBUTE}"))
         if is_restricted:
-            parts.append(tree_of_text(definition.receives))
+            parts.append(tree_of_text(definition.receives, WIDEST_LIMITS))
     return all_of(parts)
 
 

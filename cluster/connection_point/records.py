@@ -52,6 +52,11 @@ class Connection:
     """The client's processing time left in this scheduling round, in µs. A deficit carries over to later rounds."""
     address: str = ""
     certificate_name: str = ""
+    listener: str = ""
+    """See `ClientConnected.listener`."""
+    client_name: str = ""
+    """The client id without its user prefix. Empty before the login, and in a cluster without users."""
+    is_anonymous: bool = False
     is_authenticating: bool = False
     """The credentials are being checked, or their refusal is being delayed. Frames wait meanwhile."""
     permission: Permission = EVERYTHING_ALLOWED

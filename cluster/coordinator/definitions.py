@@ -159,7 +159,7 @@ class DefinitionList:
         if entry is not None:
             role = "" if entry.disabled else entry.role
         else:
-            role = definition.role if users.tokens is not None or users.hook is not None else ""
+            role = definition.role if users.has_guests else ""
         return Permission(definition.user, role, users.roles[role]) if role in users.roles else None
 
 

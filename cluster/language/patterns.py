@@ -51,6 +51,11 @@ def split_like(pattern: str) -> list[_Piece]:
     return pieces
 
 
+def escape_like(text: str) -> str:
+    """Return the LIKE pattern that matches exactly this text."""
+    return text.replace("\\", "\\\\").replace("%", "\\%").replace("_", "\\_")
+
+
 def simplify_like(pattern: str) -> tuple[str, str]:
     """Rewrite a LIKE pattern as `==`, `starts_with`, `ends_with` or `contains` if possible. Return (operator, text)."""
     pieces = split_like(pattern)

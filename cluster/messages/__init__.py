@@ -52,6 +52,8 @@ from cluster.messages.conditions import (
     StartCondition,
 )
 from cluster.messages.events import (
+    MAIN_LISTENER,
+    SDK_LISTENER,
     Authenticated,
     ClientBytes,
     ClientClosed,
@@ -264,9 +266,11 @@ __all__ = [
     "COORDINATOR_PEER",
     "DATA_LAYERS",
     "EXIT_POINT",
+    "MAIN_LISTENER",
     "MATCHER",
     "NUMBER_BITS",
     "OPERATOR",
+    "SDK_LISTENER",
     "SESSION_BITS",
     "SESSION_MASK",
     "SUBSCRIPTION_BITS",

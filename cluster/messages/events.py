@@ -24,6 +24,10 @@ class LaneDown(NamedTuple):
     peer: Peer
 
 
+SDK_LISTENER, MAIN_LISTENER = "sdk", "mqtt"
+"""The listener names of `client_port` and `mqtt.port`."""
+
+
 class ClientConnected(NamedTuple):
     connection: int
     """The I/O layer's id for the client connection, which is never reused."""
@@ -31,6 +35,8 @@ class ClientConnected(NamedTuple):
     certificate_name: str = ""
     protocol: str = ""
     """Empty for the native protocol, or "mqtt" for MQTT 3.1.1 and 5."""
+    listener: str = ""
+    """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
 
 
 class HandshakeFailed(NamedTuple):

@@ -15,8 +15,8 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """The connection's id at the forwarding connection point."""
     data: bytes
     ended: bool = False
-    identity: tuple[str, str] | None = None
-    """The client's address and certificate name. Only the first message of a forwarded connection has them."""
+    identity: tuple[str, str, str] | None = None
+    """The client's address, certificate name and listener. Only a forwarded connection's first message has them."""
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):

@@ -14,7 +14,6 @@ the file, the line and the key.
 from __future__ import annotations
 
 import difflib
-import re
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -30,14 +29,11 @@ from cluster.language.tree import attribute_name, literal
 from cluster.users import template
 from cluster.users.directory import Hook, check_hook
 from cluster.users.named_files import DamagedFileError, NamedFiles
+from cluster.users.names import NAME, NAME_RULE, user_name_error
 from cluster.users.secrets import parse_secret
 from cluster.users.tokens import Tokens, TokenValidator
 from cluster.yaml_lines import Lines
 
-NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
-NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
-RESERVED_NAMES: Final = ("condition", "link", "kittiwake")
-"""User names reserved for the cluster's own publications."""
 FILE_BYTES: Final = 16 << 20
 ERRORS_SHOWN: Final = 20
 
@@ -53,6 +49,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     bytes_per_s: Maximum published bytes per second. Faster publishers are throttled.
     subscriptions: Maximum open subscriptions.
     conjunctions: Maximum conjunctions of a subscription's filter combined with the role's; see `filters.conjunctions`.
+    The role's own filters may have an eighth as many, and at least 16.
     filter_ms_per_s: CPU time per second for parsing new filters. Further subscriptions wait.
     connections: Maximum open connections.
     stall_ms: How long a subscriber with the `block` policy may block publishers before it is disconnected.
@@ -67,9 +64,9 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     subscriptions: Positive | None = 10_000
     conjunctions: Positive | None = 128
     filter_ms_per_s: Positive | None = 20
-    connections: Positive | None = 100
+    connections: Positive | None = 10_000
     stall_ms: Annotated[int, Meta(ge=0)] | None = 30_000
-    durable_sessions: Annotated[int, Meta(ge=0)] | None = 100
+    durable_sessions: Annotated[int, Meta(ge=0)] | None = 500
     valid_publications: Annotated[int, Meta(ge=0)] | None = 10_000
     conditions: Annotated[int, Meta(ge=0)] | None = 100
     filter_bytes: Positive | None = 32 << 20
@@ -77,6 +74,12 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     @property
     def rates(self) -> tuple[int | None, int | None]:
         return self.publications_per_s, self.bytes_per_s
+
+    @property
+    def role_conjunctions(self) -> int:
+        """The maximum number of conjunctions in each of the role's own filters."""
+        most = min(self.conjunctions or DEFAULT_LIMITS.conjunctions, DEFAULT_LIMITS.conjunctions)
+        return max(template.CONJUNCTIONS, most // 8)
 
 
 UNLIMITED: Final = Limits(
@@ -93,7 +96,8 @@ UNLIMITED: Final = Limits(
 
 
 class Role(Settings, frozen=True, omit_defaults=True):
-    """The permissions of a group of users. `{user}` in a string is replaced by the user's name.
+    """The permissions of a group of users. In a string, `{user}` is replaced by the user's name and `{client}` by the
+    MQTT client id.
 
     set: Attributes that the broker writes into each publication, overwriting the client's values.
     publish: `all`, `none`, or a filter that each publication must match after `set` is applied.
@@ -110,18 +114,39 @@ class Role(Settings, frozen=True, omit_defaults=True):
 
 
 class User(Settings, frozen=True, omit_defaults=True):
-    """A person or device that logs in. Names have 1 to 64 letters, digits, dots, hyphens, `_`, `@`, colons and bars.
+    """A person or device that logs in. The name is any printable text of up to 256 bytes.
 
     role: The name of the user's role.
-    secrets: Hashes of the accepted secrets and passwords, written by `kittiwake user`.
+    secrets: Hashes of the accepted secrets and passwords, written by `kittiwake user` or `mosquitto_passwd`.
     certificate: The name in a client certificate that logs the user in without a secret.
     disabled: true refuses all logins of the user.
+    anonymous: true makes this the user of all clients that send no user name. `any-name` also admits clients that send
+    an unknown user name, whatever their password.
+    listeners: The only listeners through which the user may log in: names from `mqtt.listeners`, `mqtt` for
+    `mqtt.port`, and `sdk` for `client_port`. An empty list allows all listeners and the web console.
     """
 
     role: str
     secrets: tuple[str, ...] = ()
     certificate: str | None = None
     disabled: bool = False
+    anonymous: bool | Literal["any-name"] = False
+    listeners: tuple[str, ...] = ()
+
+    def may_use(self, listener: str) -> bool:
+        return not self.listeners or listener in self.listeners
+
+
+class Certificates(Settings, frozen=True, omit_defaults=True):
+    """Admits clients with a valid certificate whose name is not in the users file. The name becomes the user name.
+
+    role: The role of those clients.
+    listeners: The only listeners that admit those clients, named as in `users.NAME.listeners`. An empty list allows
+    all listeners.
+    """
+
+    role: str
+    listeners: tuple[str, ...] = ()
 
 
 class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -131,6 +156,12 @@ class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     users: dict[str, User] = {}
     tokens: Tokens | None = None
     hook: Hook | None = None
+    certificates: Certificates | None = None
+
+    @property
+    def has_guests(self) -> bool:
+        """Whether users who are not listed in the file can log in."""
+        return not (self.tokens is None and self.hook is None and self.certificates is None)
 
 
 class _File(Settings, frozen=True):
@@ -138,6 +169,7 @@ class _File(Settings, frozen=True):
     users: dict[str, Any] | None = None
     tokens: Tokens | None = None
     hook: Hook | None = None
+    certificates: Certificates | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -188,7 +220,7 @@ def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None 
     roles: dict[str, Role] = each("roles", file.roles, _role)
     users: dict[str, User] = each("users", file.users, _user)
     mistakes += [_located(lines, path, what) for path, what in _contradictions(file, roles, users)]
-    if not mistakes and not users and file.tokens is None and file.hook is None:
+    if not mistakes and not users and file.tokens is None and file.hook is None and file.certificates is None:
         mistakes.append(f"{source}:1: nobody could log in; `kittiwake user add NAME --role ROLE` adds a user")
     if mistakes:
         more = len(mistakes) - ERRORS_SHOWN
@@ -200,7 +232,7 @@ def users_from(text: bytes, source: str, folder: Path, named: NamedFiles | None 
         hook = _with_file(hook, ("hook", "ca"), hook.url, check_hook, folder, lines, named)
     elif hook is not None:
         _check(hook, check_hook, lines, "hook")
-    return UsersDocument(roles, users, tokens, hook)
+    return UsersDocument(roles, users, tokens, hook, file.certificates)
 
 
 def _with_file(
@@ -249,13 +281,14 @@ def _check(settings: Section, check: Callable[[Section], object], lines: Lines, 
 
 
 def _role(value: Any, lines: Lines, path: Places) -> Role:
-    _check_name(lines, path)
+    if NAME.fullmatch(str(path[-1])) is None:
+        raise ConfigError(_located(lines, path, NAME_RULE))
     if isinstance(value, dict) and isinstance(value.get("set"), dict):
         value = {**value, "set": {name: _set(one, lines, (*path, "set", name)) for name, one in value["set"].items()}}
     role = settings_from(value, Role, lines.source, lines, path)
     for key, text in (("publish", role.publish), ("receive", role.receive)):
         try:
-            template.check(text)
+            template.check(text, role.limits.role_conjunctions)
         except FilterError as error:
             raise ConfigError(_located(lines, (*path, key), f"neither all, none nor a filter: {error}")) from error
     return role
@@ -277,9 +310,8 @@ def _set(value: Any, lines: Lines, path: Places) -> Value:
 
 
 def _user(value: Any, lines: Lines, path: Places) -> User:
-    _check_name(lines, path)
-    if path[-1] in RESERVED_NAMES:
-        raise ConfigError(_located(lines, path, "this name is reserved for the cluster"))
+    if reason := user_name_error(str(path[-1])):
+        raise ConfigError(_located(lines, path, reason))
     user = settings_from(value, User, lines.source, lines, path)
     for place, text in enumerate(user.secrets):
         try:
@@ -289,17 +321,15 @@ def _user(value: Any, lines: Lines, path: Places) -> User:
     return user
 
 
-def _check_name(lines: Lines, path: Places) -> None:
-    if NAME.fullmatch(str(path[-1])) is None:
-        raise ConfigError(_located(lines, path, NAME_RULE))
-
-
 def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, User]) -> Iterator[tuple[Places, str]]:
-    """Yield (path, message) for unknown roles, duplicate certificates, and users who cannot log in."""
+    """Yield (path, message) for unknown roles, ambiguous logins, and users who cannot log in."""
     for word, role in file.tokens.roles.items() if file.tokens else ():
         if role not in (file.roles or {}):
             yield ("tokens", "roles", word), f"no role {role!r}"
+    if file.certificates is not None and file.certificates.role not in (file.roles or {}):
+        yield ("certificates", "role"), f"no role {file.certificates.role!r}"
     certificates: dict[str, str] = {}
+    anonymous: dict[str, User] = {}
     for name, user in users.items():
         if user.role not in (file.roles or {}):
             near = difflib.get_close_matches(user.role, roles, 1)
@@ -308,7 +338,13 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
             first = certificates.setdefault(user.certificate, name)
             if first != name:
                 yield ("users", name, "certificate"), f"{user.certificate!r} is that of the user {first} as well"
-        if not (user.secrets or user.certificate or user.disabled or file.tokens):
+        if user.anonymous and not user.disabled:
+            for other, one in anonymous.items():
+                if not user.listeners or any(map(one.may_use, user.listeners)):
+                    reason = f"{other} is the anonymous user already; give each of the two its own `listeners`"
+                    yield ("users", name, "anonymous"), reason
+            anonymous[name] = user
+        if not (user.secrets or user.certificate or user.anonymous or user.disabled or file.tokens):
             yield ("users", name), "neither secrets nor a certificate: nobody could log in by this name"
 
 

@@ -6,7 +6,9 @@ result to `Gate.checked`.
     user                                                   authenticates with
     listed in the users file, with a secret or certificate only that secret or certificate
     listed in the users file, with neither                 a token
-    not listed (a guest)                                   a token, or a password that the directory accepts
+    listed in the users file as `anonymous`                nothing
+    not listed (a guest)                                   a token, a password that the directory accepts, or a
+                                                           certificate if the file has a `certificates` section
 
 A token or the directory can therefore never impersonate a user who has a secret.
 
@@ -22,7 +24,8 @@ All failed logins get the same message, which prevents user enumeration. The cal
 from __future__ import annotations
 
 import hmac
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
@@ -32,9 +35,11 @@ from cluster.errors import ConfigError
 from cluster.messages import Users
 from cluster.users.budgets import FailedLogins
 from cluster.users.directory import DirectoryAnswer, Hook
-from cluster.users.document import NAME, RESERVED_NAMES, Role, User, UsersDocument, decode, encode
+from cluster.users.document import Role, User, UsersDocument, decode, encode
+from cluster.users.names import NAME, client_name, is_topic_level, owner_of, prefix_of, user_name_error
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.users.secrets import StoredSecret, parse_secret
+from cluster.users.template import CLIENT, uses_client
 from cluster.users.tokens import TokenError, TokenValidator
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -59,6 +64,8 @@ class LoginRequest:
     address: str = ""
     certificate_name: str = ""
     """The name in the client's verified TLS certificate."""
+    listener: str = ""
+    """The name of the listener that accepted the client, or "" for the web console."""
 
 
 class LoggedIn(NamedTuple):
@@ -69,7 +76,8 @@ class LoggedIn(NamedTuple):
     ends_ms: int | None = None
     """When the login expires, in Unix milliseconds, or None for never."""
     guest: GuestLogin | None = None
-    """The role granted by a token or the external user directory. None for a login by secret or certificate."""
+    """The role granted by a token, the external user directory or the `certificates` section, otherwise None."""
+    is_anonymous: bool = False
 
 
 class LoginRefused(NamedTuple):
@@ -91,6 +99,24 @@ class PasswordCheck:
         """Return the stored hash that matches the password, or None. Takes 0.3 s per hash and releases the GIL."""
         return next((secret for secret in self.secrets if secret.matches(self.request.password)), None)
 
+    def repeats(self, other: object) -> bool:
+        """Return whether another check verifies the same password against the same hashes."""
+        return (
+            isinstance(other, PasswordCheck)
+            and other.secrets == self.secrets
+            and hmac.compare_digest(other.request.password.encode(), self.request.password.encode())
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class KnownResult:
+    """Stands in for a password check whose result is known from an identical check."""
+
+    result: object
+
+    def run(self) -> object:
+        return self.result
+
 
 @dataclass(frozen=True, slots=True)
 class DirectoryCheck:
@@ -106,17 +132,25 @@ Check = PasswordCheck | DirectoryCheck
 class Gate:
     """Authenticates logins and resolves permissions, using the latest copy of the users file."""
 
-    def __init__(self, key: bytes = b"") -> None:
-        """Start without access control until users are installed. `key` is a random HMAC key for caching passwords."""
+    def __init__(self, key: bytes = b"", identity_listeners: Collection[str] = ()) -> None:
+        """Start without access control until users are installed.
+
+        Args:
+            key: A random HMAC key for caching passwords.
+            identity_listeners: The listeners on which the client certificate replaces the user name and password.
+        """
         self.version = 0
         """The version of the installed copy of the users file, or 0 before the first."""
         self.is_open = True
         """Whether the cluster has no users, and therefore no access control."""
         self._key = key
+        self._identity_listeners = identity_listeners
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
         self._tokens_failure = ""
-        self._permissions: dict[tuple[str, str], Permission] = {}  # by (user, role)
+        self._permissions: dict[tuple[str, str, str], Permission] = {}  # by (user, role, client)
+        self._per_client: dict[str, bool] = {}  # whether each role has the placeholder `{client}`
+        self._anonymous: dict[str, User] = {}
         self._certificates: dict[str, str] = {}
         self._terms: dict[str, bytes] = {}
         self._known_wrong: dict[bytes, None] = {}  # HMACs of credentials that failed since the last `install`
@@ -132,13 +166,15 @@ class Gate:
         The result includes "" if access control was switched on or off. It excludes guests, so the caller must call
         `permission` again for each connected guest.
         """
-        former, was_open, before = self._document, self.is_open, self._roles()
+        former, was_open, before = self._document, self.is_open, self._rights()
         self.version = users.version
         self.is_open = not users.document
         self._document = document = decode(users.document) if users.document else UsersDocument()
         self._certificates = {user.certificate: name for name, user in document.users.items() if user.certificate}
+        self._anonymous = {name: user for name, user in document.users.items() if user.anonymous and not user.disabled}
+        self._per_client.clear()
         self._tokens, self._tokens_failure = _token_validator(document)
-        self._terms = {source: _terms_digest(document, source) for source in ("tokens", "hook")}
+        self._terms = {source: _terms_digest(document, source) for source in ("tokens", "hook", "certificates")}
         self._known_wrong.clear()
         if former.hook != document.hook:
             self._answers.clear()
@@ -147,28 +183,48 @@ class Gate:
         self._permissions = {key: one for key, one in self._permissions.items() if one.role not in edited}
         if was_open != self.is_open:
             return {"", *former.users, *document.users}
-        after = self._roles()
-        return {name for name in before | after if before.get(name) != after.get(name) or after.get(name) in edited}
+        after = self._rights()
+        return {name for name in before | after if before.get(name) != after.get(name) or after[name].role in edited}
 
-    def _roles(self) -> dict[str, str]:
-        """Return the role of each enabled user in the users file."""
-        return {name: user.role for name, user in self._document.users.items() if not user.disabled}
+    def _rights(self) -> dict[str, User]:
+        """Return each enabled user in the users file, without the credentials."""
+        return {
+            name: User(role=user.role, anonymous=user.anonymous, listeners=user.listeners)
+            for name, user in self._document.users.items()
+            if not user.disabled
+        }
 
-    def permission(self, user: str, guest: GuestLogin | None = None) -> Permission | None:
+    def still_admits(self, user: str, listener: str, *, is_anonymous: bool) -> bool:
+        """Return whether the user's `listeners` and `anonymous` settings still allow a connection that is open."""
+        entry = self._document.users.get(user)
+        return entry is None or (entry.may_use(listener) and (bool(entry.anonymous) or not is_anonymous))
+
+    def permission(self, user: str, guest: GuestLogin | None = None, client: str = "") -> Permission | None:
         """Return a login's current permission, or None if the login is no longer valid.
 
-        `guest` is the login's `LoggedIn.guest`, which may come from another process.
+        Args:
+            guest: The login's `LoggedIn.guest`, which may come from another process.
+            client: The client id without its user prefix, for roles with the placeholder `{client}`.
         """
         if self.is_open:
             return EVERYTHING_ALLOWED
         role = self._role(user, guest)
         if role not in self._document.roles:
             return None
-        found = self._permissions.get((user, role))
+        given = self._document.roles[role]
+        if role not in self._per_client:
+            in_set = any(isinstance(value, str) and CLIENT in value for value in given.set.values())
+            self._per_client[role] = in_set or uses_client(given.publish) or uses_client(given.receive)
+        key = user, role, client if self._per_client[role] else ""
+        found = self._permissions.get(key)
         if found is None:
-            found = Permission(user, role, self._document.roles[role])
-            _remember(self._permissions, (user, role), found, PERMISSIONS_MAX)
+            found = Permission(user, role, given, key[2])
+            _remember(self._permissions, key, found, PERMISSIONS_MAX)
         return found
+
+    def owner_permission(self, client_id: str, guest: GuestLogin | None) -> Permission | None:
+        """Return the current permission of the session with this client id, or None if its login is no longer valid."""
+        return self.permission(owner_of(client_id), guest, client_name(client_id))
 
     def _role(self, user: str, guest: GuestLogin | None) -> str:
         """Return the name of a login's role, or "" if the login would now be refused."""
@@ -178,14 +234,13 @@ class Gate:
                 return ""
             if entry is None:
                 return guest.role
-            if guest.source == "hook" or entry.secrets or entry.certificate:
+            if guest.source != "tokens" or entry.secrets or entry.certificate or entry.anonymous:
                 return ""  # the name now belongs to a user in the file
         return "" if entry is None or entry.disabled else entry.role
 
     def is_known(self, user: str) -> bool:
-        """Return whether the user exists, even if disabled. With tokens or a directory, any name may exist."""
-        document = self._document
-        return self.is_open or user in document.users or document.tokens is not None or document.hook is not None
+        """Return whether the user exists, even if disabled. If guests can log in, any name may exist."""
+        return self.is_open or user in self._document.users or self._document.has_guests
 
     @property
     def takes_tokens(self) -> bool:
@@ -198,17 +253,23 @@ class Gate:
         """Authenticate a login at `now_ms` (Unix milliseconds), or return the slow check that it needs."""
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
-        if not request.password:
-            return self._by_certificate(request, now_ms)
+        if request.listener in self._identity_listeners:
+            return self._by_certificate(replace(request, user="", password=""), now_ms)
         if self.takes_tokens and request.password.startswith("eyJ") and request.password.count(".") == 2:
             return self._by_token(request, now_ms)
+        if (anonymous := self._anonymous_user(request)) is not None:
+            return self._anonymously(anonymous, request)
+        user = self._document.users.get(request.user)
+        if not request.password and (request.certificate_name or user is None or not _may_be_empty(user, now_ms)):
+            return self._by_certificate(request, now_ms)
         if not self._failures.may_try(request.user, request.address, now_ms):
             return _wrong("too many failed logins from its address")
-        user = self._document.users.get(request.user)
         if user is None:
             return self._by_directory(request, now_ms)
         if user.disabled:
             return self._failed(request, "the user is disabled", now_ms)
+        if not user.may_use(request.listener):
+            return _wrong(_other_listener(request))
         if self._mark(request) in self._known_wrong:
             # A repeated secret is not a new guess. Counting it would let a stale device lock out others at its address.
             return _wrong("the same wrong secret as before")
@@ -238,23 +299,62 @@ class Gate:
         _remember(self._remembered, self._mark(request), found)
         return self._admitted(request.user, request)
 
-    def renew(self, user: str, token: str, now_ms: int) -> LoggedIn | LoginRefused:
+    def renew(
+        self, user: str, token: str, now_ms: int, client: str = "", listener: str = ""
+    ) -> LoggedIn | LoginRefused:
         """Validate a new token for a connection of `user` at `now_ms` (Unix milliseconds)."""
-        found = self._by_token(LoginRequest("", token, "/"), now_ms)
+        found = self._by_token(LoginRequest("", token, f"/{client}", listener=listener), now_ms)
         if isinstance(found, LoggedIn) and found.permission.user != user:
             reason = f"the new token is that of {found.permission.user!r}, not of {user!r}"
             return LoginRefused("login", reason, reason)
         return found
 
+    def _anonymous_user(self, request: LoginRequest) -> str | None:
+        """Return the anonymous user of the request's listener, or None if the request must be authenticated."""
+        name = next((name for name, user in self._anonymous.items() if user.may_use(request.listener)), None)
+        if name is None or not request.listener:
+            return None
+        shows_certificate = request.certificate_name and not request.password
+        if shows_certificate and (
+            request.certificate_name in self._certificates or self._admits_any_certificate(request)
+        ):
+            return None
+        if request.user in ("", name):
+            return name
+        claimed = self._document.users.get(request.user)
+        is_unknown = self._document.hook is None if claimed is None else not claimed.may_use(request.listener)
+        return name if is_unknown and self._anonymous[name].anonymous == "any-name" else None
+
+    def _anonymously(self, user: str, request: LoginRequest) -> LoggedIn | LoginRefused:
+        if request.client_id.partition("/")[0] not in ("", prefix_of(user)):
+            request = replace(request, client_id=f"/{request.client_id}")  # an SDK client cannot know the user's name
+        found = self._admitted(user, request)
+        return found._replace(is_anonymous=True) if isinstance(found, LoggedIn) else found
+
+    def _admits_any_certificate(self, request: LoginRequest) -> bool:
+        section = self._document.certificates
+        return section is not None and (not section.listeners or request.listener in section.listeners)
+
     def _by_certificate(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused:
         if not request.certificate_name and not request.user:
             return LoginRefused("login", NOBODY, "neither a user nor a certificate")
         name = self._certificates.get(request.certificate_name)
+        if name is None and self._admits_any_certificate(request) and request.user in ("", request.certificate_name):
+            return self._unlisted_certificate(request)
         if name is None or request.user not in ("", name):
             return self._failed(request, f"no password, and the certificate {request.certificate_name!r}", now_ms)
         if self._document.users[name].disabled:
             return self._failed(request, "the user of the certificate is disabled", now_ms)
         return self._admitted(name, request)
+
+    def _unlisted_certificate(self, request: LoginRequest) -> LoggedIn | LoginRefused:
+        name, section = request.certificate_name, self._document.certificates
+        assert section is not None, "no `certificates` section"
+        if user_name_error(name) or not is_topic_level(name):
+            return _wrong(f"the certificate's name {name[:64]!r} cannot be the name of a user")
+        if name in self._document.users:
+            return _wrong(f"the user {name!r} does not log in with this certificate")
+        return self._admitted(name, request, guest=self._guest_login(section.role, "certificates"))
 
     def _by_token(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused:
         """Authenticate by token. The supplied user name is ignored, because MQTT 3.1.1 forces clients to send one.
@@ -277,7 +377,7 @@ class Gate:
             return self._guest(holder.user, self._guest_login(roles[0], "tokens"), request, holder.ends_ms)
         if user.disabled:
             return _wrong("the user of the token is disabled")
-        if user.secrets or user.certificate:
+        if user.secrets or user.certificate or user.anonymous:
             return _wrong("the user of the token has a secret or a certificate of its own")
         return self._admitted(holder.user, request, holder.ends_ms, self._guest_login("", "tokens"))
 
@@ -320,15 +420,18 @@ class Gate:
     def _admitted(
         self, user: str, request: LoginRequest, ends_ms: int | None = None, guest: GuestLogin | None = None
     ) -> LoggedIn | LoginRefused:
-        """Admit an authenticated user, if the requested client id belongs to that user."""
-        client_id = user + request.client_id if request.client_id.startswith("/") else request.client_id
-        if owner_of(client_id) != user:
-            reason = f"user {user!r} may use the client ids {user!r} and '{user}/...'"
+        """Admit an authenticated user, if the user may use the listener and owns the requested client id."""
+        entry, prefix = self._document.users.get(user), prefix_of(user)
+        if entry is not None and not entry.may_use(request.listener):
+            return _wrong(_other_listener(request))
+        client_id = prefix + request.client_id if request.client_id.startswith("/") else request.client_id
+        if client_id.partition("/")[0] != prefix:
+            reason = f"user {user!r} may use the client ids {prefix!r} and '{prefix}/...'"
             return LoginRefused("client_id", reason, f"the client id {client_id!r}")
         if len(client_id.encode()) > CLIENT_ID_BYTES:
             reason = f"a client id has {CLIENT_ID_BYTES} bytes at most, with the user's name"
             return LoginRefused("client_id", reason, f"a client id of {len(client_id.encode())} bytes")
-        permission = self.permission(user, guest)
+        permission = self.owner_permission(client_id, guest)
         assert permission is not None, "a user that is there and not disabled"
         return LoggedIn(permission, client_id, ends_ms, guest)
 
@@ -337,15 +440,22 @@ class Gate:
         return _wrong(logged_reason)
 
     def _guessed(self, request: LoginRequest, logged_reason: str, now_ms: int) -> LoginRefused:
+        if self._mark(request) in self._known_wrong:
+            return _wrong(logged_reason)  # clients that shared one check made a single guess
         _remember(self._known_wrong, self._mark(request), None)
         return self._failed(request, logged_reason, now_ms)
 
     def _mark(self, request: LoginRequest) -> bytes:
-        return hmac.digest(self._key, f"{request.user}/{request.password}".encode(), "sha256")
+        return hmac.digest(self._key, f"{prefix_of(request.user)}/{request.password}".encode(), "sha256")
 
 
-def owner_of(client_id: str) -> str:
-    return client_id.partition("/")[0]
+def _other_listener(request: LoginRequest) -> str:
+    return f"the user's `listeners` do not include {request.listener or 'the web console'}"
+
+
+def _may_be_empty(user: User, now_ms: int) -> bool:
+    """Return whether one of the user's passwords was stored without a minimum length."""
+    return any(secret.is_weak or secret.iterations is not None for secret in _secrets(user, now_ms))
 
 
 def _wrong(logged_reason: str) -> LoginRefused:
@@ -353,7 +463,7 @@ def _wrong(logged_reason: str) -> LoginRefused:
 
 
 def _is_name(name: str) -> bool:
-    return NAME.fullmatch(name) is not None and name not in RESERVED_NAMES
+    return NAME.fullmatch(name) is not None and not user_name_error(name)
 
 
 def _token_validator(document: UsersDocument) -> tuple[TokenValidator | None, str]:
@@ -367,8 +477,8 @@ def _token_validator(document: UsersDocument) -> tuple[TokenValidator | None, st
 
 
 def _terms_digest(document: UsersDocument, source: str) -> bytes:
-    """Hash the users file's `tokens` or `hook` section, to detect changes that must end the logins it granted."""
-    terms: object = document.hook
+    """Hash the users file's section named `source`, to detect changes that must end the logins it granted."""
+    terms: object = getattr(document, source)
     if source == "tokens":
         terms = document.tokens and msgspec.structs.replace(document.tokens, keys="", roles={})
     return sha256(msgspec.msgpack.encode(terms)).digest()

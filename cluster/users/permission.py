@@ -26,9 +26,10 @@ from cluster.language.printer import literal_text, text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role
+from cluster.users.names import prefix_of
 from cluster.users.publishing_rights import EVERYWHERE, MALFORMED, PublishingRights, decode_values
 from cluster.users.result_grants import NOTICES, ResultGrants, unrestricted_grants, with_condition
-from cluster.users.template import ALL, NONE, USER, filled, filled_value, tree_of
+from cluster.users.template import ALL, CLIENT, NONE, USER, filled, filled_value, tree_of
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
 _NOWHERE: Final[NormalForm] = ()
@@ -41,6 +42,7 @@ class Permission:
     """A role applied to one user. `user` and `role` are empty in a cluster without users.
 
     Attributes:
+        client: The value of the placeholder `{client}`, or "" if the role does not use the placeholder.
         receives: `all`, `none` or the text of the user's receive filter.
         publishes: `all`, `none` or the text of the user's publish filter.
         defines: Which conditions the user may define: `none`, `own` or `all`.
@@ -52,19 +54,20 @@ class Permission:
 
     __slots__ = (
         *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
-        *("_scope", "defines", "names_conditions", "results"),
+        *("_scope", "client", "defines", "names_conditions", "results"),
         *("unrestricted_publish", "unrestricted_receive", "user"),
     )
 
-    def __init__(self, user: str, role: str, given: Role) -> None:
+    def __init__(self, user: str, role: str, given: Role, client: str = "") -> None:
         self.user = user
+        self.client = client
         self.role = role
         self.limits = given.limits
         self._given = _encode(given)  # for comparisons that distinguish 1 from True
-        self._receive_tree, self._receive, self.receives = _of_user(given.receive, user)
-        _, publish, self.publishes = _of_user(given.publish, user)
-        values = {name: filled_value(value, user) for name, value in given.set.items()}
-        self._rights = PublishingRights(user, publish, self.publishes, values)
+        self._receive_tree, self._receive, self.receives = _of_user(given.receive, user, client)
+        _, publish, self.publishes = _of_user(given.publish, user, client)
+        values = {name: filled_value(value, user, client) for name, value in given.set.items()}
+        self._rights = PublishingRights(prefix_of(user), publish, self.publishes, values)
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
@@ -127,11 +130,11 @@ class Permission:
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
     def may_define(self, name: str) -> bool:
-        return self.defines == ALL or (self.defines == "own" and name.startswith(f"{self.user}/"))
+        return self.defines == ALL or (self.defines == "own" and name.startswith(f"{prefix_of(self.user)}/"))
 
     def check_defines(self, name: str) -> None:
         if not self.may_define(name):
-            which = f"only conditions named '{self.user}/...'" if self.defines == "own" else "no conditions"
+            which = f"only conditions named '{prefix_of(self.user)}/...'" if self.defines == "own" else "no conditions"
             raise RefusedError(f"permission: this user defines {which}", code=NotPermittedError.code)
 
     def published(self, payload: bytes, payloads: PayloadReader = _WITHOUT_RULES, *, is_mqtt: bool = False) -> bytes:
@@ -163,7 +166,7 @@ class Permission:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Permission):
             return NotImplemented
-        return (self.user, self.role, self._given) == (other.user, other.role, other._given)
+        return (self.user, self.client, self.role, self._given) == (other.user, other.client, other.role, other._given)
 
     def __hash__(self) -> int:
         return hash((self.user, self.role))
@@ -177,7 +180,7 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
     warnings = []
     for name, role in roles.items():
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
-        granted = [one for one in unrestricted_grants(_of_user(role.receive, USER)[1]) if USER not in one]
+        granted = [one for one in unrestricted_grants(_of_user(role.receive, USER, CLIENT)[1]) if USER not in one]
         if granted:
             first = literal_text(granted[0])
             warnings.append(
@@ -188,12 +191,12 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
     return warnings
 
 
-def _of_user(text: str, user: str) -> tuple[Tree | None, NormalForm, str]:
+def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm, str]:
     """Return a role's filter for one user: parsed (None if it never matches), as an OR of ANDs, and as text."""
     template = tree_of(text)
     if template is None:
         return None, _NOWHERE, NONE
-    tree = filled(template, user)
+    tree = filled(template, user, client)
     try:
         form = normal_form(tree, DEFAULT_LIMITS)
     except FilterError:

@@ -2,8 +2,11 @@
 
     sha256:HEX                  a generated secret of 160 random bits, which needs no slow hash
     scrypt:15:8:3:SALT:HASH     a user-chosen password; each guess takes a third of a second and 32 MB
+    $7$101$SALT$HASH            a password hashed by `mosquitto_passwd` with PBKDF2-HMAC-SHA512
+    $6$SALT$HASH                a password hashed by `mosquitto_passwd` 1.x with one round of SHA-512
 
-Either form may be followed by an expiry time, as in ` until 2026-12-24T21:30:00Z`.
+A hash may be followed by ` weak`, which marks a short password, and by an expiry time such as
+` until 2026-12-24T21:30:00Z`.
 """
 
 from __future__ import annotations
@@ -25,33 +28,52 @@ COST: Final = (15, 8, 3)
 Stored hashes with a higher cost are refused, because they could starve other logins.
 """
 _MEMORY_BYTES: Final = 64 << 20
-_FORM: Final = re.compile(r"(sha256|scrypt):(\S+)(?: until (\S+))?")
+QUICK_ITERATIONS: Final = 1000
+"""Maximum PBKDF2 iterations that are verified on the event loop, where they take under a millisecond."""
+ITERATIONS_MAX: Final = 1_000_000
+_FORM: Final = re.compile(r"(sha256:|scrypt:|\$[67]\$)(\S+)( weak)?(?: until (\S+))?")
+_MOSQUITTO: Final = re.compile(r"\$(?:6|7\$([1-9][0-9]{0,9}))\$([A-Za-z0-9+/]+=*)\$([A-Za-z0-9+/]{86}==)")
 
 
 class StoredSecret(NamedTuple):
-    """The stored hash of a secret: scrypt if there is a salt, otherwise SHA-256."""
+    """The stored hash of a secret: Mosquitto's if `iterations` is set, scrypt if there is a salt, otherwise SHA-256."""
 
     digest: bytes
     salt: bytes = b""
     cost: tuple[int, int, int] = COST
     until_ms: int | None = None
     """The expiry time in Unix milliseconds, or None for never."""
+    iterations: int | None = None
+    """For a hash from Mosquitto: the number of PBKDF2 iterations, or 0 for a single round of SHA-512."""
+    is_weak: bool = False
+    """Whether the operator accepted a password below the minimum length."""
 
     @property
     def is_slow(self) -> bool:
-        """Whether verification uses scrypt, and is therefore too slow for the event loop."""
-        return bool(self.salt)
+        """Whether verification is too slow for the event loop."""
+        return bool(self.salt) if self.iterations is None else self.iterations > QUICK_ITERATIONS
 
     def matches(self, secret: str) -> bool:
         """Verify a secret. Takes a microsecond with SHA-256 and a third of a second with scrypt."""
-        return hmac.compare_digest(self.digest, _hash(secret, self.salt, self.cost))
+        if self.iterations is None:
+            digest = _hash(secret, self.salt, self.cost)
+        elif self.iterations:
+            digest = hashlib.pbkdf2_hmac("sha512", secret.encode(), self.salt, self.iterations)
+        else:
+            digest = hashlib.sha512(secret.encode() + self.salt).digest()
+        return hmac.compare_digest(self.digest, digest)
 
     def __str__(self) -> str:
         """Format the hash as it is written in the users file."""
-        if self.salt:
+        if self.iterations is not None:
+            kind = f"$7${self.iterations}" if self.iterations else "$6"
+            text = "$".join((kind, base64.b64encode(self.salt).decode(), base64.b64encode(self.digest).decode()))
+        elif self.salt:
             text = ":".join(("scrypt", *map(str, self.cost), _text(self.salt), _text(self.digest)))
         else:
             text = f"sha256:{self.digest.hex()}"
+        if self.is_weak:
+            text += " weak"
         if self.until_ms is not None:
             text += f" until {datetime.fromtimestamp(self.until_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
         return text
@@ -77,13 +99,31 @@ def parse_secret(text: str) -> StoredSecret:
     """Parse a hash from the users file. Raises ValueError, whose message never includes the hash."""
     found = _FORM.fullmatch(text.strip())
     if found is None:
-        raise ValueError("neither sha256:... nor scrypt:...; `kittiwake user add` and `rotate` write these")
-    kind, rest, until = found.groups()
-    until_ms = None if until is None else _moment(until)
-    if kind == "sha256":
+        raise ValueError(
+            "neither sha256:... nor scrypt:..., which `kittiwake user add` and `rotate` write, "
+            "nor a $6$... or $7$... hash from mosquitto_passwd"
+        )
+    kind, rest, weak, until = found.groups()
+    if kind == "sha256:":
         if re.fullmatch("[0-9a-fA-F]{64}", rest) is None:
             raise ValueError("sha256 has 64 hexadecimal digits")
-        return StoredSecret(bytes.fromhex(rest), until_ms=until_ms)
+        secret = StoredSecret(bytes.fromhex(rest))
+    else:
+        secret = _scrypt(rest) if kind == "scrypt:" else _mosquitto(kind + rest)
+    return secret._replace(until_ms=None if until is None else _moment(until), is_weak=bool(weak))
+
+
+def _mosquitto(text: str) -> StoredSecret:
+    found = _MOSQUITTO.fullmatch(text)
+    if found is None or len(found[2]) % 4 or found[2].endswith("==="):
+        raise ValueError("a hash from mosquitto_passwd is $6$SALT$HASH or $7$ITERATIONS$SALT$HASH, in base64")
+    iterations = int(found[1] or 0)
+    if iterations > ITERATIONS_MAX:
+        raise ValueError(f"{iterations} iterations, the limit is {ITERATIONS_MAX}")
+    return StoredSecret(base64.b64decode(found[3]), base64.b64decode(found[2]), iterations=iterations)
+
+
+def _scrypt(rest: str) -> StoredSecret:
     parts = rest.split(":")
     if len(parts) != 5 or not all(re.fullmatch("[0-9]{1,3}", part) for part in parts[:3]):
         raise ValueError("scrypt:LOG2N:R:P:SALT:HASH has other parts")
@@ -93,7 +133,7 @@ def parse_secret(text: str) -> StoredSecret:
     salt, digest = _bytes(parts[3]), _bytes(parts[4])
     if not 8 <= len(salt) <= 64 or len(digest) != 32:
         raise ValueError("scrypt has a salt of 8 to 64 bytes and a hash of 32")
-    return StoredSecret(digest, salt, cost, until_ms)
+    return StoredSecret(digest, salt, cost)
 
 
 def _hash(secret: str, salt: bytes, cost: tuple[int, int, int]) -> bytes:

@@ -25,7 +25,7 @@ from cluster.config import Settings
 from cluster.messages import COORDINATOR
 from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
 from cluster.users.directory import Hook
-from cluster.users.document import Role, User
+from cluster.users.document import Certificates, Role, User
 from cluster.users.tokens import Tokens
 from cluster.wire import frames
 from tests import manual
@@ -117,7 +117,13 @@ def _keys(path, kind, seen):
 
 
 def users():
-    for path, kind in {"roles.NAME": Role, "users.NAME": User, "tokens": Tokens, "hook": Hook}.items():
+    for path, kind in {
+        "roles.NAME": Role,
+        "users.NAME": User,
+        "tokens": Tokens,
+        "hook": Hook,
+        "certificates": Certificates,
+    }.items():
         yield from _keys(path, kind, {})
 
 

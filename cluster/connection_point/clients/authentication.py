@@ -5,6 +5,8 @@
     refusal      is sent on the first Tick that is at least a second after the Hello
     renewal      a new token of the same user extends the login; an invalid token changes nothing
 
+Devices that share a login and connect together share one password check.
+
 The delay slows down guessing, and makes an unknown user name take as long as a wrong secret. Refusals are sent in the
 order of the Hellos, so a slow password check delays all of them and does not reveal which users have a password.
 """
@@ -21,9 +23,19 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import LOGINS_FOR, Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import Authenticate, Authenticated, Users
+from cluster.messages import MAIN_LISTENER, SDK_LISTENER, Authenticate, Authenticated, Users
 from cluster.users.directory import DirectoryAnswer
-from cluster.users.gate import Check, DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
+from cluster.users.gate import (
+    Check,
+    DirectoryCheck,
+    Gate,
+    KnownResult,
+    LoggedIn,
+    LoginRefused,
+    LoginRequest,
+    PasswordCheck,
+)
+from cluster.users.names import client_name
 from cluster.wire import frames
 from cluster.wire.frames import Bye
 
@@ -50,6 +62,8 @@ class Attempt:
     check: Check | None = None
     bye: Bye | None = None
     """The refusal to send; None while the credentials are still being checked."""
+    followers: list[int] = field(default_factory=list)
+    """Later connections with the same user name and password, which wait for the result of this attempt's check."""
 
 
 class Authentication:
@@ -68,13 +82,20 @@ class Authentication:
         """Login attempts by connection number, in the order in which they arrived."""
         self._checking: dict[int, Attempt] = {}
         """Login attempts whose credential check is pending, including those whose client has disconnected."""
+        self._following: dict[int, Attempt] = {}
+        """Login attempts that wait for the password check of another attempt."""
 
     def authenticate(self, connection: Connection, hello: frames.Hello) -> frames.Hello | None:
         """Check a login. Return its Hello frame with the effective client id, or None if refused or pending."""
         if self._gate.is_open:
             return hello
         request = LoginRequest(
-            hello.user, hello.password, hello.client_id, connection.address, connection.certificate_name
+            hello.user,
+            hello.password,
+            hello.client_id,
+            connection.address,
+            connection.certificate_name,
+            _listener(connection),
         )
         time_ms = connection.now_us // 1000
         found = self._gate.login(request, time_ms)
@@ -85,13 +106,21 @@ class Authentication:
         self._attempts[connection.number] = attempt
         if self._is_full(found):
             found = TOO_MANY
-        if isinstance(found, LoginRefused):
+        if isinstance(found, PasswordCheck) and (first := self._same_check(found)) is not None:
+            attempt.check = found
+            self._following[connection.number] = attempt
+            first.followers.append(connection.number)
+        elif isinstance(found, LoginRefused):
             self._refuse(connection, attempt, found)
         else:
             attempt.check = found
             self._checking[connection.number] = attempt
             self._out.append(Authenticate(connection.number, found))
         return None
+
+    def _same_check(self, check: PasswordCheck) -> Attempt | None:
+        """Return the attempt whose pending check verifies the same password against the same hashes."""
+        return next((one for one in self._checking.values() if check.repeats(one.check)), None)
 
     def _is_full(self, found: LoginRefused | Check) -> bool:
         """Return whether the client must retry later because too many checks are pending.
@@ -108,7 +137,9 @@ class Authentication:
 
     def authenticated(self, event: Authenticated) -> tuple[Connection, frames.Hello] | None:
         """Handle the result of a slow credential check. If it passed, return the connection and its Hello frame."""
-        attempt = self._checking.pop(event.connection)
+        attempt = self._checking.pop(event.connection, None) or self._following.pop(event.connection)
+        # The followers get the result as separate events, so that many logins do not stall the connected clients.
+        self._out.extend(Authenticate(number, KnownResult(event.result)) for number in attempt.followers)
         found = self._checked(attempt, event.result)
         connection = self._table.connections.get(event.connection)
         if connection is None or attempt.bye is not None:
@@ -128,6 +159,8 @@ class Authentication:
     def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
         """Record the client's identity on the connection, and return its Hello without the password."""
         connection.permission, connection.guest = found.permission, found.guest
+        connection.is_anonymous = found.is_anonymous
+        connection.client_name = client_name(found.client_id)
         connection.is_renamed = found.client_id != attempt.hello.client_id
         if found.ends_ms is not None:
             connection.ends_ms = attempt.began_ms + found.ends_ms - attempt.time_ms
@@ -139,7 +172,9 @@ class Authentication:
         if connection.ends_ms is None:
             return frames.TokenRenewed(None, "this login is not by a token")
         time_ms = max(connection.now_us, self._clock.time_us) // 1000  # the frame may have waited
-        found = self._gate.renew(user, token, time_ms) if len(token) <= TOKEN_FRAME_BYTES else TOO_LONG
+        found: LoggedIn | LoginRefused = TOO_LONG
+        if len(token) <= TOKEN_FRAME_BYTES:
+            found = self._gate.renew(user, token, time_ms, connection.client_name, _listener(connection))
         if isinstance(found, LoginRefused):
             self._connections.refusal_log.write(
                 f"token refused: user {user!r}", connection.address, found.logged_reason
@@ -182,14 +217,20 @@ class Authentication:
         changed = gate.install(users)
         logins: list[Connection | Session] = [*self._table.connections.values(), *self._table.sessions.values()]
         for login in logins:
-            if login.guest is not None and gate.permission(login.permission.user, login.guest) != login.permission:
-                changed.add(login.permission.user)
+            held = login.permission
+            if login.guest is not None and gate.permission(held.user, login.guest, held.client) != held:
+                changed.add(held.user)
         for connection in list(self._table.connections.values()):
             if connection.permission.user not in changed or connection.is_authenticating:
                 continue
-            permission = gate.permission(connection.permission.user, connection.guest)
-            if permission is not None:
+            permission = gate.permission(connection.permission.user, connection.guest, connection.client_name)
+            listener, is_anonymous = _listener(connection), connection.is_anonymous
+            if permission is not None and gate.still_admits(permission.user, listener, is_anonymous=is_anonymous):
                 connection.permission = permission
             elif connection.session is not None or connection.asked is not None:
                 self._connections.refuse(connection, Bye("login", "this user is no longer allowed to connect"))
         return changed
+
+
+def _listener(connection: Connection) -> str:
+    return connection.listener or (MAIN_LISTENER if connection.is_mqtt else SDK_LISTENER)

@@ -76,11 +76,20 @@ class Connections:
         """The maximum size of a client's login frame (Hello), in bytes."""
         return max(self._limits.first_frame_bytes, TOKEN_FRAME_BYTES if self._gate.takes_tokens else 0)
 
-    def new(self, number: int, endpoint: ClientEndpoint, address: str = "", certificate_name: str = "") -> Connection:
+    def new(
+        self, number: int, endpoint: ClientEndpoint, address: str = "", certificate_name: str = "", listener: str = ""
+    ) -> Connection:
         """Create the record for a new connection; `accept` or `add` then opens it."""
         now_ms = self._clock.now_ms
         return Connection(
-            number, endpoint, now_ms, now_ms, checked_ms=now_ms, address=address, certificate_name=certificate_name
+            number,
+            endpoint,
+            now_ms,
+            now_ms,
+            checked_ms=now_ms,
+            address=address,
+            certificate_name=certificate_name,
+            listener=listener,
         )
 
     def accept(self, connection: Connection) -> None:

@@ -30,7 +30,7 @@ from cluster.messages import (
     Send,
     SessionOpened,
 )
-from cluster.users.gate import owner_of
+from cluster.users.names import owner_of
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye

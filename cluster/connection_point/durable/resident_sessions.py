@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
-from cluster.users.gate import Gate, owner_of
+from cluster.users.gate import Gate
+from cluster.users.names import owner_of
 
 
 class ResidentSessions:

@@ -69,7 +69,7 @@ class ForwardedEndpoint(ClientEndpoint):
         connections: Connections,
         number: int,
         key: tuple[int, int],
-        identity: tuple[str, str],
+        identity: tuple[str, str, str],
     ) -> None:
         self._owner = owner
         self._key = key
@@ -102,7 +102,7 @@ class HomeChannel:
     def send(self, frames: list[ClientFrame], *, opens: bool = False, ended: bool = False) -> None:
         """Forward the client's frames to the connection point that stores its session."""
         connection = self._connection
-        identity = (connection.address, connection.certificate_name) if opens else None
+        identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
         self._owner.channel.send(self._slot, FromClient(connection.number, _encode(frames), ended, identity))
 
     def receive(self, message: ToClient, now_ms: int) -> list[ServerFrame]:

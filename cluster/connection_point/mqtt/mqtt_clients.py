@@ -128,7 +128,9 @@ class MqttEndpoint(SocketEndpoint):
         self._number = event.connection
         self._protocol = protocol
         self._link = protocol.link
-        self.connection = owner.connections.new(event.connection, self, event.address, event.certificate_name)
+        self.connection = owner.connections.new(
+            event.connection, self, event.address, event.certificate_name, event.listener
+        )
         """The client's connection record here. If the client is forwarded, it is closed but still holds the login."""
         self.connection.is_mqtt = self.connection.is_translated = True
         self._home: HomeChannel | None = None
@@ -250,7 +252,8 @@ class MqttEndpoint(SocketEndpoint):
         protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
         if link.wants_metrics:
             values = owner.system_topics.current()
-            permission = owner.gate.permission(self.connection.permission.user, self.connection.guest)
+            login = self.connection
+            permission = owner.gate.permission(login.permission.user, login.guest, login.client_name)
             if values is not None and permission is not None:
                 protocol.send_metrics(values, permission.admits)
         if self._home is not None and self._home.is_lost(now_ms, owner.home_timeout_ms):

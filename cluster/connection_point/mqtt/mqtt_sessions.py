@@ -19,7 +19,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
-from cluster.users.gate import Gate, owner_of
+from cluster.users.gate import Gate
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
 from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
 
@@ -126,7 +126,7 @@ class MqttSessions:
             self._early.append((session, will, durable.mqtt.guest))
 
     def _publish(self, session: Session, will: DetachedPublication, guest: GuestLogin | None) -> None:
-        permission = self._gate.permission(owner_of(session.client_id), guest)
+        permission = self._gate.owner_permission(session.client_id, guest)
         if permission is not None:
             self._publishers.publish(session, permission, will)
 

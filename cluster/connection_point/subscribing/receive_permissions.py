@@ -40,7 +40,8 @@ from cluster.language.filter import read_filter
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, Again, Send, UsersInForce
 from cluster.messages.ids import SESSION_MASK
-from cluster.users.gate import Gate, owner_of
+from cluster.users.gate import Gate
+from cluster.users.names import owner_of
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 RENEWED_AT_ONCE = 10
@@ -150,7 +151,7 @@ class ReceivePermissions:
         If the owner has no permission, the session waits. The user may be disabled, may be an external user who must
         log in first, or may be added later.
         """
-        permission = self._gate.permission(owner_of(session.client_id), session.guest)
+        permission = self._gate.owner_permission(session.client_id, session.guest)
         if permission is None:
             self._charge(session, owner_of(session.client_id))
             return

@@ -39,7 +39,7 @@ from cluster.connection_point.journal import (
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.messages import KeyHolder, ValidPublication
-from cluster.users.gate import owner_of
+from cluster.users.names import owner_of
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 Key = tuple[str, int, int]

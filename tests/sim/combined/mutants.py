@@ -87,8 +87,9 @@ def one_role_per_subject():
     """All tokens of one subject get the role of the first."""
     original = Gate.permission
 
-    def permission(self, user, guest=None):
-        return original(self, user, guest and self.__dict__.setdefault("first_logins", {}).setdefault(user, guest))
+    def permission(self, user, guest=None, client=""):
+        first = guest and self.__dict__.setdefault("first_logins", {}).setdefault(user, guest)
+        return original(self, user, first, client)
 
     return patch.object(Gate, "permission", permission)
 

@@ -70,7 +70,7 @@ def test_the_first_user_comes_with_a_file_that_has_roles(path: Path) -> None:
     [
         (("add", "anna", "--role", "operator"), "anna is a user already; `kittiwake user rotate anna`"),
         (("add", "eva", "--role", "boss"), "there is no role 'boss'. {path} has operator, publisher, subscriber"),
-        (("add", "e v", "--role", "operator"), "'e v': a name has 1 to 64 letters"),
+        (("add", "e\tv", "--role", "operator"), "a user name has 1 to 256 bytes of printable text"),
         (("add", "eva", "--role", "operator", "--password"), "a password has 8 characters at least"),
         (("role", "anna", "boss"), "there is no role 'boss'. {path} has operator, publisher, subscriber"),
         (("role", "ana", "operator"), "there is no user 'ana'. Did you mean anna?"),

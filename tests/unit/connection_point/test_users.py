@@ -167,7 +167,7 @@ def test_a_second_hello_is_malformed_once_the_first_is_decided(edge: Edge) -> No
 
 
 def test_with_many_passwords_to_check_others_come_again_and_secrets_still_work(edge: Edge) -> None:
-    waiting = [say(edge, greeting("maria", "chosen", f"/{number}")) for number in range(CHECKS_MAX[PasswordCheck])]
+    waiting = [say(edge, greeting("maria", f"guess {number}")) for number in range(CHECKS_MAX[PasswordCheck])]
     late = [say(edge, greeting("maria", "chosen")), say(edge, greeting("nobody"))]
     assert isinstance(edge.heard(say(edge, greeting("pza")))[0], frames.Welcome)
     edge.pass_ms(REFUSED_MS)

@@ -79,7 +79,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
         (OPERATOR + "users: {a: {secrets: []}}", ":2: users.a: Object missing required field `role`"),
         (
             OPERATOR + "users:\n  a:\n    role: o\n    secrets:\n      - hunter2",
-            ":6: users.a.secrets[0]: neither sha256:... nor scrypt:...; `kittiwake user add` and `rotate` write these",
+            ":6: users.a.secrets[0]: neither sha256:... nor scrypt:..., which `kittiwake user add` and `rotate` write",
         ),
         (
             OPERATOR + f"users: {{a: {{role: o, secrets: ['scrypt:31:8:3:c2FsdHNhbHQ:{'A' * 43}']}}}}",
@@ -104,8 +104,8 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
             ":1: roles.r.publish: neither all, none nor a filter: the filter can never be true",
         ),
         (
-            """roles: {r: {publish: 's like "{user}%"'}}""",
-            ":1: roles.r.publish: neither all, none nor a filter: {user} cannot be used in like, where _ and % are",
+            """roles: {r: {publish: 's between "{client}" and "~"'}}""",
+            ":1: roles.r.publish: neither all, none nor a filter: {client} cannot be used in between",
         ),
         (
             """roles: {r: {publish: 's between "a" and "{user}"'}}""",
@@ -138,7 +138,7 @@ OPERATOR = "roles: {o: {publish: all, receive: all}}\n"
         *(
             (OPERATOR + f"users: {{'{name}': {{role: o, certificate: c}}}}", f":2: users.{name}: {reason}")
             for names, reason in (
-                (("a/b", "a b", "#", "ñ", "x" * 65, "+", "a\\n"), "a name has 1 to 64 letters, digits, dots"),
+                (("ñ" * 129, "a\u200b"), "a user name has 1 to 256 bytes of printable text"),
                 (("condition", "link", "kittiwake"), "this name is reserved for the cluster"),
             )
             for name in names
@@ -250,10 +250,7 @@ def test_damage_of_any_kind_ends_in_one_error(seed: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["a/b", "a b", "x" * 65])
-def test_the_names_of_roles_and_users_are_checked(name):
-    for section, text in (
-        ("roles", f"roles: {{r: {{}}, {name}: {{}}}}\nusers: {{u: {{role: r, certificate: c}}}}"),
-        ("users", f"roles: {{r: {{}}}}\nusers: {{{name}: {{role: r, certificate: c}}}}"),
-    ):
-        with pytest.raises(ConfigError, match=f"{section}.{name}: a name has 1 to 64"):
-            users_from(text.encode(), "u.yaml", Path())
+def test_the_names_of_roles_are_checked(name):
+    text = f"roles: {{r: {{}}, {name}: {{}}}}\nusers: {{u: {{role: r, certificate: c}}}}"
+    with pytest.raises(ConfigError, match=f"roles.{name}: a name has 1 to 64"):
+        users_from(text.encode(), "u.yaml", Path())

@@ -1,0 +1,44 @@
+"""The rules for user and role names, and the client ids that belong to a user.
+
+A user owns the client ids `NAME` and `NAME/...`, so a stored session's client id identifies its user. Firmware may
+dictate a user name that contains a slash, so `/` and `%` in the name are percent-encoded inside a client id.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
+"""Role names, and the user names that a token or the external user directory may assert."""
+NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
+USER_NAME_BYTES: Final = 256
+RESERVED_NAMES: Final = ("condition", "link", "kittiwake")
+"""User names reserved for the cluster's own publications."""
+
+
+def user_name_error(name: str) -> str:
+    """Return why the users file cannot contain this user name, or "" if the name is valid."""
+    if not name.isprintable() or not 1 <= len(name.encode()) <= USER_NAME_BYTES:
+        return f"a user name has 1 to {USER_NAME_BYTES} bytes of printable text"
+    return "this name is reserved for the cluster" if name in RESERVED_NAMES else ""
+
+
+def is_topic_level(text: str) -> bool:
+    """Return whether the text is exactly one MQTT topic level, without wildcards."""
+    return bool(text) and not any(character in text for character in "/+#")
+
+
+def prefix_of(user: str) -> str:
+    """Return the first segment of the user's client ids, private keys and condition names."""
+    return user.replace("%", "%25").replace("/", "%2F")
+
+
+def owner_of(client_id: str) -> str:
+    """Return the name of the user who owns a client id."""
+    return client_id.partition("/")[0].replace("%2F", "/").replace("%25", "%")
+
+
+def client_name(client_id: str) -> str:
+    """Return a client id without its user prefix. For an MQTT client, the result is the id from its CONNECT packet."""
+    return client_id.partition("/")[2]
