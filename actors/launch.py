@@ -277,7 +277,9 @@ async def _start(
                 first[-1][1].begin.remote()
         patience_s = config.ray.start_timeout_s
         address = await asyncio.wait_for(_wait(coordinator.start.remote(fresh, first)), patience_s)
-        run = RunFile(config.name, os.getpid(), address[0], address[1], secret.hex(), [])
+        run = RunFile(
+            config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
+        )
         admin = admin_of(run)
         await users.begin(admin, patience_s)  # over a lane, because data sent through Ray is more exposed
         seen: object = None

@@ -10,10 +10,13 @@ import logging
 import secrets
 from typing import Any
 
+import msgspec
+
+from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from actors.startup.run_files import RunFile, is_process, read_run_file, remove_run_file, run_path, write_run_file
 from cluster.admin import Admin, Document, Question
-from cluster.config import STOP_SWAP_STOPS, Config
+from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Answer, Status
 from cluster.wire.codec import decode_message, encode_message
@@ -102,7 +105,8 @@ async def _ask(run: RunFile, request: Question) -> Answer | Status:
             answer.set_exception(ConnectionError(reason))
 
     own = Identity(OPERATOR, secrets.randbelow(1 << 31), 1)
-    transport, _ = await loop.create_connection(
+    settings = msgspec.convert((run.settings or {}).get("lanes", {}), LaneSettings)
+    transport = await LaneSockets(settings).connect(
         lambda: LaneProtocol(
             own,
             bytes.fromhex(run.secret),

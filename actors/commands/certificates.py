@@ -29,8 +29,11 @@ class Certificates(NamedTuple):
     until: datetime
 
 
-def new_certificates(hosts: Sequence[str]) -> Certificates:
+def new_certificates(hosts: Sequence[str], *, mutual: bool = False) -> Certificates:
     """Generate a CA and a server certificate for these DNS names and IP addresses. The CA's key is discarded.
+
+    Args:
+        mutual: Make the certificate valid for client authentication too.
 
     Raises:
         ValueError: A host is neither a valid DNS name nor a usable IP address.
@@ -39,6 +42,7 @@ def new_certificates(hosts: Sequence[str]) -> Certificates:
     until = begin + timedelta(days=DAYS)
     names = [_name(host) for host in dict.fromkeys((*hosts, *THIS_MACHINE))]
     authority_key, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH, *([ExtendedKeyUsageOID.CLIENT_AUTH] if mutual else [])]
     authority_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Kittiwake trial {begin:%Y-%m-%d %H:%M:%S}")])
 
     def builder(subject: x509.Name, public_key: ec.EllipticCurvePublicKey) -> x509.CertificateBuilder:
@@ -67,7 +71,7 @@ def new_certificates(hosts: Sequence[str]) -> Certificates:
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(signs_certificates=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
         .sign(authority_key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM

@@ -11,7 +11,7 @@ import contextlib
 import errno
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 BACKLOG = 1024
 REST_S = 1.0
@@ -23,11 +23,21 @@ log = logging.getLogger("kittiwake")
 
 
 class Acceptor:
-    """Accepts connections on one port, on all addresses of a host. `make` creates the protocol for each connection."""
+    """Accepts connections on one port, on all addresses of a host.
 
-    def __init__(self, make: Callable[[], asyncio.BaseProtocol]) -> None:
-        self._make = make
+    Args:
+        make: Creates the protocol for each connection.
+        connect: Attaches an accepted socket to the event loop. The default attaches it to `make()` without TLS.
+    """
+
+    def __init__(
+        self,
+        make: Callable[[], asyncio.BaseProtocol],
+        *,
+        connect: Callable[[socket.socket], Awaitable[object]] | None = None,
+    ) -> None:
         self._loop = asyncio.get_running_loop()
+        self._connect = connect or (lambda accepted: self._loop.connect_accepted_socket(make, accepted))
         self._sockets: list[socket.socket] = []
         self.is_open = False
         self._rests_until = 0.0
@@ -117,4 +127,4 @@ class Acceptor:
 
     async def _serve(self, accepted: socket.socket) -> None:
         with contextlib.suppress(OSError):  # the client has already disconnected
-            await self._loop.connect_accepted_socket(self._make, accepted)
+            await self._connect(accepted)

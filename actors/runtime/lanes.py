@@ -12,7 +12,9 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Any, Protocol
 
+from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
+from cluster.config import LaneSettings
 from cluster.messages import (
     OPERATOR,
     Event,
@@ -72,7 +74,7 @@ class Lanes:
         self._runs = runs
         self.turn_ns = turn_ns
         self.links: dict[Peer, PeerLink] = {}
-        self.server: asyncio.Server | None = None
+        self._sockets = LaneSockets()
         self._loop = asyncio.get_running_loop()
         self._owners: dict[LaneProtocol, PeerLink] = {}
         self._dirty: dict[Peer, PeerLink] = {}
@@ -83,16 +85,14 @@ class Lanes:
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
         self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames read but not yet processed, in order
 
-    async def listen(self, host: str, port: int) -> int:
+    async def listen(self, host: str, port: int, settings: LaneSettings | None = None) -> int:
         """Listen for peers on this port (0 for any free port), and return the port number."""
-        self.server = await self._loop.create_server(lambda: self._protocol(None), host, port)
-        bound: int = self.server.sockets[0].getsockname()[1]
-        return bound
+        self._sockets = LaneSockets(settings)
+        return await self._sockets.listen(lambda: self._protocol(None), host, port)
 
     def close(self) -> None:
         """Stop listening for peers, and close the link to each peer once its write buffer is flushed."""
-        if self.server is not None:
-            self.server.close()
+        self._sockets.close()
         for link in self.links.values():
             if link.dialling is not None:
                 link.dialling.cancel()
@@ -182,7 +182,7 @@ class Lanes:
         target = Identity(*link.peer, link.member.incarnation)
         while self._runs() and self.links.get(link.peer) is link and link.protocol is None:
             try:
-                await self._loop.create_connection(lambda: self._protocol(target), link.member.host, link.member.port)
+                await self._sockets.connect(lambda: self._protocol(target), link.member.host, link.member.port)
                 return
             except OSError:
                 await asyncio.sleep(REDIAL_S)

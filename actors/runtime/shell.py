@@ -30,6 +30,7 @@ from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
 from actors.runtime.transport import Identity
 from actors.storage.full_disk import RETRY_S, DiskWait, is_disk_full
+from cluster.config import LaneSettings
 from cluster.messages import (
     AdoptOutput,
     Again,
@@ -151,9 +152,9 @@ class Shell:
 
     # Lifecycle ---------------------------------------------------------------------------------------------------
 
-    async def listen(self, host: str, port: int = 0) -> int:
+    async def listen(self, host: str, port: int = 0, settings: LaneSettings | None = None) -> int:
         """Listen for peers on this port (0 for any free port), start the tick timer, and return the port number."""
-        bound = await self.lanes.listen(host, port)
+        bound = await self.lanes.listen(host, port, settings)
         self._ticker = self._loop.call_later(TICK_S, self._tick)
         return bound
 

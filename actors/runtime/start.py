@@ -118,7 +118,7 @@ async def start_coordinator(
     shell = Shell(Identity(COORDINATOR, 0, incarnation), secret, failed=failed, measures=measures, turn_ns=None)
     shell.directory = None if config is None else config.directory
     clocked = Clocked(machine, measures)
-    address = host, await shell.listen(host, port)
+    address = host, await shell.listen(host, port, None if config is None else config.lanes)
     try:
         shell.supervisor = supervisor(shell, address)
         if config is not None and config.metrics.enabled:
@@ -205,7 +205,7 @@ async def start_role(
     shell.clients.gathering.wait_ms = config.flow.gather_ms
     clients_connect_to = mqtt_address = metrics_address = ""
     try:
-        lane_port = await shell.listen(host)
+        lane_port = await shell.listen(host, settings=config.lanes)
         if serves_clients:
             client_host, client_port = await shell.bind_clients()
             clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"

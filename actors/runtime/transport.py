@@ -8,8 +8,8 @@ prove that they know the cluster's secret without sending it:
     dialler  -> CallerProof(proof, received)              received: the last lane sequence received, for resuming
     listener -> LaneReady(received)
 
-An unauthenticated peer can make the process buffer at most one 4 kB frame for 5 s. The traffic is not encrypted, so
-lanes must run on loopback or a private network.
+An unauthenticated peer can make the process buffer at most one 4 kB frame for 5 s. Encryption is the job of
+`lane_sockets.py`.
 """
 
 from __future__ import annotations

@@ -18,12 +18,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from actors.listener.certificate_files import read_certificate
+from actors.runtime.lane_sockets import lane_context
 from actors.startup.process_table import all_pids, listeners, parent_of
 from actors.startup.run_files import is_process, read_run_file, running
 from actors.storage.database import lock_left_at
 from actors.storage.locks import UNSUPPORTED
 from actors.supervision.succession import LOCK_FILE
-from cluster.config import Config
+from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 
 DYING_S, ENDING_S = 15.0, 2.0
@@ -41,6 +42,7 @@ async def check_start(config: Config) -> None:
     """Wait until the cluster can start, or raise ConfigError or KittiwakeError with the reason why it cannot."""
     _check_ports(config)
     _check_certificate(config)
+    _check_lane_certificate(config)
     _check_payloads(config)
     check_folder(config.directory, "`--directory` or data_directory")
     output = config.output.path
@@ -88,6 +90,17 @@ def _check_certificate(config: Config) -> None:
     if ends_s < time.time():
         until = time.strftime("%Y-%m-%d", time.gmtime(ends_s))
         raise ConfigError(f"client_port.tls: certificate {files.certificate} has expired on {until}")
+
+
+def _check_lane_certificate(config: Config) -> None:
+    files = config.lanes.tls
+    if files is None:
+        return
+    lane_context(files, server=True)
+    _, ends_s = read_certificate(TlsFiles(files.certificate, files.key), "lanes.tls")
+    if ends_s < time.time():
+        until = time.strftime("%Y-%m-%d", time.gmtime(ends_s))
+        raise ConfigError(f"lanes.tls: certificate {files.certificate} has expired on {until}")
 
 
 def _check_payloads(config: Config) -> None:

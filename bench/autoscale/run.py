@@ -31,7 +31,7 @@ from bench.common.process import run, wait_until
 from bench.common.slow_core import slowed
 from bench.common.workers import Workers
 from cluster.admin import Admin
-from cluster.config import ClientPort, Config, Metrics, load_config
+from cluster.config import ClientPort, Config, LaneSettings, Metrics, load_config
 
 DISTINCT = 2000
 POLL_S = 0.5
@@ -182,6 +182,7 @@ def configuration(options: argparse.Namespace, directory: str, policy: Path) -> 
         data_directory=directory,
         client_port=ClientPort(port=0),
         users=None,
+        lanes=LaneSettings(),
         client_limits=replace(limits, subscriptions=max(limits.subscriptions, each)),
         ray=base.ray if options.on_ray else replace(base.ray, address=None),
         metrics=replace(base.metrics, port=0),

@@ -48,6 +48,11 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
             f"{port.host} is open to others and there is no TLS: set client_port.tls "
             f'("kittiwake tls new HOST" creates a test certificate), or set client_port.insecure: {accepted}',
         )
+    lanes = config.lanes
+    if not lanes.port_numbers:
+        yield ("lanes.ports", f"{lanes.ports!r} is not a range of ports, such as 7500-7599")
+    if lanes.tls is not None and port.tls is not None and lanes.tls.ca == port.tls.client_ca:
+        yield ("lanes.tls.ca", "this CA also signs clients; `kittiwake tls new --lanes` creates a separate one")
     metrics = config.metrics
     if metrics.enabled and not is_loopback(metrics.host) and not metrics.token_file and not metrics.insecure:
         yield (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -15,12 +15,15 @@ from cluster.config.sections import (
     SHIPPED_OUTLINES,
     ChainedCondition,
     Config,
+    LaneTls,
     TlsFiles,
 )
 from cluster.errors import ConfigError
 
 if TYPE_CHECKING:
     from cluster.yaml_lines import Lines
+
+Tls = TypeVar("Tls", TlsFiles, LaneTls)
 
 OTHER_KINDS = {
     "kind": "a scaling policy, which a configuration names as `autoscaler: FILE`",
@@ -86,7 +89,7 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     def from_folder(file: str | None) -> str | None:
         return None if file is None else str(folder / Path(file).expanduser())
 
-    def tls_from_folder(tls: TlsFiles | None) -> TlsFiles | None:
+    def tls_from_folder(tls: Tls | None) -> Tls | None:
         if tls is None:
             return None
         files = {key: from_folder(file) for key, file in msgspec.structs.asdict(tls).items()}
@@ -104,6 +107,8 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     config = msgspec.structs.replace(
         config, autoscaler=from_folder(config.autoscaler), users=from_folder(config.users), client_port=port, web=web
     )
+    lanes = msgspec.structs.replace(config.lanes, tls=tls_from_folder(config.lanes.tls))
+    config = msgspec.structs.replace(config, lanes=lanes)
     if not config.directory.is_absolute():
         directory = kept_directory(path) or folder / config.directory
         config = msgspec.structs.replace(config, data_directory=str(directory))

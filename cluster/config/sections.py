@@ -9,6 +9,7 @@ and docs/reference/configuration.md are generated from these docstrings, so they
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, get_args
 
@@ -176,6 +177,41 @@ class RaySettings(Settings, frozen=True):
     lane_host: str | None = None
     spares: Annotated[int, Meta(ge=0, le=64)] = 0
     start_timeout_s: Positive = 120
+
+
+class LaneTls(Settings, frozen=True):
+    """PEM files for mutual TLS between the cluster's machines. New connections use the files' current content.
+
+    ca: The certificate of a CA that signs only this cluster's machines, and no clients.
+    certificate: The machine's certificate, valid for both server and client authentication. Its names are not checked.
+    key: The certificate's private key.
+    """
+
+    ca: str
+    certificate: str
+    key: str
+
+
+class LaneSettings(Settings, frozen=True):
+    """The TCP connections between the cluster's own processes (lanes).
+
+    tls: `{ca: FILE, certificate: FILE, key: FILE}` encrypts and authenticates the connections between machines with
+    mutual TLS 1.3. Paths are relative to the configuration file, and the files must exist on every machine. `kittiwake
+    tls new --lanes` creates them.
+    ports: The ports that cluster processes listen on for each other, such as `7500-7599`, for use in firewall rules.
+    Each process on a machine needs one port. null uses any free port.
+    """
+
+    tls: LaneTls | None = None
+    ports: str | None = None
+
+    @property
+    def port_numbers(self) -> range:
+        """The ports to try in turn, where 0 means any free port. Empty if `ports` is not a valid range."""
+        if self.ports is None:
+            return range(1)
+        found = re.fullmatch(r" *([1-9][0-9]{0,4}) *[-\N{EN DASH}] *([1-9][0-9]{0,4}) *", self.ports)
+        return range(int(found[1]), int(found[2]) + 1) if found and int(found[2]) <= 65535 else range(0)
 
 
 class ClientLimits(Settings, frozen=True):
@@ -554,6 +590,7 @@ class Config(Settings, frozen=True):
     folding: FoldingSettings = FoldingSettings()
     web: WebSettings = WebSettings()
     conditions: dict[str, str | ChainedCondition] = {}
+    lanes: LaneSettings = LaneSettings()
 
     @property
     def filter_limits(self) -> FilterLimits:

@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from actors.commands.admin_client import RunFile, admin_of
@@ -87,7 +88,8 @@ class Sockets:
         self.broken: set[Peer] = set()
         self.ended: list[str] = []
         self.incarnations: dict[Peer, int] = {}
-        self._address = (LOOPBACK, 0)
+        self._host = config.ray.lane_host or LOOPBACK
+        self._address = (self._host, 0)
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
@@ -97,13 +99,20 @@ class Sockets:
             return self
 
         await start_coordinator(
-            self.coordinator, SECRET, host=LOOPBACK, supervisor=supervisor, failed=self.failures.append
+            self.coordinator,
+            SECRET,
+            host=self._host,
+            supervisor=supervisor,
+            failed=self.failures.append,
+            config=self.config if self.config.lanes.tls else None,
         )
         while self.coordinator.state.value != "serving":
             await asyncio.sleep(0.01)
         members: Any = self.coordinator.status()["members"]
         self.doors = [f"kittiwake://{row['client_address']}" for row in members if row["client_address"]]
-        self.admin = admin_of(RunFile("test", 0, *self._address, SECRET.hex(), self.doors))
+        self.admin = admin_of(
+            RunFile("test", 0, *self._address, SECRET.hex(), self.doors, settings=msgspec.to_builtins(self.config))
+        )
 
     # As `actors.runtime.performers.Supervisor`:
 
@@ -117,7 +126,7 @@ class Sockets:
             self._do(self.shells.pop(peer).stop())
 
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
-        assert (host, pid) == (LOOPBACK, os.getpid())
+        assert (host, pid) == (self._host, os.getpid())
         self.stop(peer, incarnation)
 
     async def die(self, peer: Peer) -> None:
@@ -139,7 +148,7 @@ class Sockets:
             incarnation,
             self.config,
             SECRET,
-            host=LOOPBACK,
+            host=self._host,
             coordinator=self._address,
             failed=self.failures.append,
             client_address=client_address,
@@ -269,9 +278,7 @@ async def test_who_comes_before_the_first_tick_is_not_taken_for_silent() -> None
 @conversation
 async def test_a_stranger_at_a_lane_port_disturbs_nobody() -> None:
     async with sockets() as cluster:
-        ports = [
-            shell.lanes.server.sockets[0].getsockname()[1] for shell in cluster.shells.values() if shell.lanes.server
-        ]
+        ports = [shell.lanes._sockets._acceptor._sockets[0].getsockname()[1] for shell in cluster.shells.values()]
         async with connect(cluster.doors[0], client_id="lab") as client:
             subscription = await client.subscribe("exists n")
             for number, port in enumerate(ports * 4):

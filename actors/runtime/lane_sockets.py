@@ -1,0 +1,133 @@
+"""Opens the TCP connections between cluster processes, with mutual TLS 1.3 if they are on different machines.
+
+Both ends decide whether to use TLS in the same way: a connection stays within one machine if its two IP addresses are
+equal. If address translation makes the ends disagree, the handshake fails, and no data is sent.
+
+Any certificate from the configured CA is accepted, whatever its names, because processes move between machines.
+The CA must therefore sign no other certificates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import socket
+import ssl
+from collections.abc import Callable
+
+from actors.listener.acceptor import Acceptor
+from cluster.config import LaneSettings, LaneTls
+from cluster.errors import ConfigError
+
+CONNECT_S = 5.0
+"""Timeout for connecting to a peer process, including TLS. The kernel alone would wait two minutes for a dead host."""
+REASONS_LOGGED = 100
+"""Maximum number of distinct TLS failures that one process logs."""
+
+log = logging.getLogger("kittiwake")
+
+MakeProtocol = Callable[[], asyncio.Protocol]
+
+
+class LaneSockets:
+    """Listens for and connects to other cluster processes, as the `lanes` section of the configuration specifies."""
+
+    def __init__(self, settings: LaneSettings | None = None) -> None:
+        self._settings = settings or LaneSettings()
+        self._loop = asyncio.get_running_loop()
+        self._acceptor: Acceptor | None = None
+        self._logged: set[tuple[str, str]] = set()
+
+    async def listen(self, make: MakeProtocol, host: str, port: int) -> int:
+        """Accept connections on `port`, or on a free one of `lanes.ports` if it is 0, and return the port number.
+
+        Raises:
+            OSError: No port can be bound.
+            ConfigError: The TLS files are unusable.
+        """
+        if self._settings.tls is not None:
+            lane_context(self._settings.tls, server=True)
+        self._acceptor = Acceptor(make, connect=lambda accepted: self._accept(make, accepted))
+        candidates = [port] if port else self._settings.port_numbers
+        for candidate in candidates:
+            try:
+                _, bound = await self._acceptor.bind(host, candidate, listen=True)
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE or port or self._settings.ports is None:
+                    raise
+            else:
+                self._acceptor.open()
+                return bound
+        raise OSError(errno.EADDRINUSE, f"{host}: all of lanes.ports ({self._settings.ports}) are in use")
+
+    def close(self) -> None:
+        """Stop listening. Established connections stay open."""
+        if self._acceptor is not None:
+            self._acceptor.close()
+
+    async def connect(self, make: MakeProtocol, host: str, port: int) -> asyncio.Transport:
+        """Connect to a peer process and return the transport. Raises OSError, also for a timeout or a TLS failure."""
+        async with asyncio.timeout(CONNECT_S):
+            if self._settings.tls is None:
+                return (await self._loop.create_connection(make, host, port))[0]
+            (family, kind, protocol, _, address), *_ = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            connection = socket.socket(family, kind, protocol)
+            try:
+                connection.setblocking(False)
+                await self._loop.sock_connect(connection, address)
+                context = self._context(connection, server=False)
+                name = None if context is None else ""
+                return (await self._loop.create_connection(make, sock=connection, ssl=context, server_hostname=name))[0]
+            except BaseException as error:
+                connection.close()
+                if isinstance(error, ssl.SSLError):
+                    self._log_failure(host, error)
+                raise
+
+    async def _accept(self, make: MakeProtocol, accepted: socket.socket) -> None:
+        host = "a peer"
+        try:
+            host = accepted.getpeername()[0]
+            context = self._context(accepted, server=True)
+            timeout_s = None if context is None else CONNECT_S
+            await self._loop.connect_accepted_socket(make, accepted, ssl=context, ssl_handshake_timeout=timeout_s)
+        except OSError as error:
+            accepted.close()
+            if isinstance(error, ssl.SSLError):
+                self._log_failure(host, error)
+
+    def _context(self, connection: socket.socket, *, server: bool) -> ssl.SSLContext | None:
+        """Return the TLS context for a connected socket, or None if it needs no TLS. Raises SSLError."""
+        if self._settings.tls is None or connection.getsockname()[0] == connection.getpeername()[0]:
+            return None
+        try:
+            # Connections between processes are rare, so reading the files each time is a cheap way to renew them.
+            return lane_context(self._settings.tls, server=server)
+        except ConfigError as error:
+            raise ssl.SSLError(errno.EINVAL, str(error)) from error
+
+    def _log_failure(self, host: str, error: ssl.SSLError) -> None:
+        failure = (host, error.strerror or str(error))
+        if failure not in self._logged and len(self._logged) < REASONS_LOGGED:
+            self._logged.add(failure)
+            log.error("no TLS connection with %s: %s; check the files in lanes.tls on both machines", *failure)
+
+
+def lane_context(files: LaneTls, *, server: bool) -> ssl.SSLContext:
+    """Return a TLS 1.3 context that requires the peer's certificate. Raises ConfigError if the files are unusable."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    loading = f"ca {files.ca}"
+    try:
+        context.load_verify_locations(files.ca)
+        loading = f"certificate {files.certificate}, key {files.key}"
+        # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
+        context.load_cert_chain(files.certificate, files.key, password=lambda: "")
+    except ssl.SSLError as error:
+        raise ConfigError(f"lanes.tls: {loading}: expected matching, unencrypted PEM files") from error
+    except OSError as error:
+        raise ConfigError(f"lanes.tls: {loading}: {error.strerror}") from error
+    return context
