@@ -35,9 +35,10 @@ def table_options(command: Command) -> Command:
         names_in_line: int | None,
         text: tuple[str, ...],
         encoding: str | None,
+        keep_totals: bool,
         **others: Any,
     ) -> Any:
-        table = TableOptions(separator, decimal, names_in_line, text, encoding)
+        table = TableOptions(separator, decimal, names_in_line, text, encoding, keep_totals)
         return command(*args, table=table, **others)
 
     options = (
@@ -48,6 +49,7 @@ def table_options(command: Command) -> Command:
         ),
         click.option("--text", multiple=True, metavar="COLUMN", help="CSV: read this column as text. Repeatable."),
         click.option("--encoding", metavar="NAME", help="CSV: the character encoding, such as cp1250."),
+        click.option("--keep-totals", is_flag=True, help="CSV: read rows such as a final Total as readings."),
     )
     found: Any = with_table
     for option in reversed(options):

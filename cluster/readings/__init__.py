@@ -13,6 +13,7 @@ docs/reference/input-files.md.
     table_form    detects a CSV file's separator, header and decimal mark
     cells         infers column types and parses cells
     rows          splits CSV text into rows
+    totals        finds the summary rows of a CSV file
     madrid        reads Madrid's air-quality files
     generator     generates synthetic air-quality readings
     times         parses timestamps

@@ -161,7 +161,7 @@ def shape_of(cell: str) -> str:
     shape = match.lastgroup or "word"
     if shape == "whole" and not INTEGER_MIN <= int(_typed(cell)) <= INTEGER_MAX:
         return "huge"
-    if shape == "exponent" and not math.isfinite(float(_typed(cell))):
+    if shape == "exponent" and not _is_in_range(float(_typed(cell)), cell):
         return "code"
     return shape
 
@@ -290,13 +290,18 @@ def number_of(text: str, decimal: str) -> Value | Odd:
             integer = int(plain)
             if INTEGER_MIN <= integer <= INTEGER_MAX:
                 return integer
-            return Odd(text, "does not fit in 64 bits", refused=True)
+            return Odd(text, "does not fit in 64 bits, and is published as text", text)
         if _NUMBER.fullmatch(plain) and not _is_padded(plain):
             number = float(plain)
-            if math.isfinite(number):
+            if _is_in_range(number, plain):
                 return number
-            return Odd(text, "is not a finite number", refused=True)
+            return Odd(text, "is beyond the range of numbers, and is published as text", text)
     return Odd(text, "is text in a column of numbers", text)
+
+
+def _is_in_range(number: float, text: str) -> bool:
+    """Return whether parsing `text` neither overflowed nor underflowed, as identifiers such as `3e99999` do."""
+    return math.isfinite(number) and (number != 0 or not text.lower().partition("e")[0].strip("+-.0"))
 
 
 def _is_padded(text: str) -> bool:

@@ -1,7 +1,11 @@
 """Splits CSV text into batches of rows, and tracks their line numbers.
 
 The input is blocks of complete lines. A quoted field can contain line breaks, so a row may continue in the next block,
-up to LINE_BYTES_MAX. After a quote that is never closed, only that one line is skipped.
+up to LINE_BYTES_MAX. After a quote that is not closed, only that one line is skipped.
+
+A stray quote often seems to be closed by an unrelated quote further down, which would join all rows in between into one
+field. A row that spans lines is therefore accepted only if its quoting is well-formed and its lines are not rows of
+numbers themselves.
 """
 
 from __future__ import annotations
@@ -17,6 +21,8 @@ from cluster.readings.source import DAMAGED
 _LINE_END = re.compile(r"\r\n|\r|\n")
 _OPEN: Final = "a quote is opened and not closed"
 _ENDLESS: Final = f"a field is longer than {csv.field_size_limit()} characters, or its quote is not closed"
+_STRAY: Final = f"{_OPEN} on this line"
+_NUMBER = re.compile(r"\s*[+-]?\d[\d.,]*\s*")
 _SENTINEL: Final = "\x1fend\x1f"
 
 
@@ -31,6 +37,8 @@ class RowBatch(NamedTuple):
     at: int = 0
     damaged: bool = False
     """Whether the file is corrupt, so that nothing more can be read."""
+    is_summary: bool = False
+    """Whether the rows are totals or footnotes instead of readings; see `totals.py`."""
 
 
 def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[RowBatch]:
@@ -75,12 +83,37 @@ def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[st
     reader = csv.reader([*lines, _SENTINEL] if quoted else lines, delimiter=separator, skipinitialspace=True)
     rows: list[list[str]] = []
     try:
-        rows.extend(reader)  # on an error, the rows parsed so far stay in the list
+        if not quoted:
+            rows.extend(reader)  # on an error, the rows parsed so far stay in the list
+        begin = 0
+        for row in reader:
+            end = reader.line_num
+            if begin + 1 < end <= len(lines) and _has_stray_quote(lines[begin:end], separator):
+                return rows, _STRAY
+            rows.append(row)
+            begin = end
     except csv.Error as error:
         return rows, _ENDLESS if "field larger" in str(error) else str(error)
     if quoted and rows.pop() != [_SENTINEL]:
         return rows, _OPEN
     return rows, ""
+
+
+def _has_stray_quote(lines: list[str], separator: str) -> bool:
+    """Return whether the lines that the CSV parser joined into one row are more likely separate rows."""
+    padding = re.compile(rf'" +(?={re.escape(separator)}|[\r\n]|$)' if separator != " " else "(?!)")
+    try:
+        next(
+            csv.reader(
+                (padding.sub('"', one) for one in lines), delimiter=separator, skipinitialspace=True, strict=True
+            )
+        )
+    except csv.Error:
+        return True
+    rows = [line.replace('"', "").split(separator) for line in lines if line.strip()]
+    if len(rows) < 2 or len(rows[0]) < 2 or any(len(row) != len(rows[0]) for row in rows):
+        return False
+    return any(all(map(_NUMBER.fullmatch, column)) for column in zip(*rows, strict=True))
 
 
 def _line_numbers(rows: list[list[str]], line: int) -> list[int]:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -31,8 +32,9 @@ from cluster.readings.cells import (
     shape_of,
 )
 from cluster.readings.contents import BLOCK_BYTES, blocks_of, lines_of
-from cluster.readings.rows import read_rows
+from cluster.readings.rows import RowBatch, read_rows
 from cluster.readings.source import ReadingsError
+from cluster.readings.totals import without_totals
 from cluster.readings.values import is_unicode
 
 SEPARATORS: Final = {"\t": "tabs", ";": "semicolons", "|": "bars", ",": "commas", " ": "spaces"}
@@ -73,6 +75,8 @@ class TableOptions:
     text: tuple[str, ...] = ()
     """Names of columns to read as text, even if they look numeric."""
     encoding: str | None = None
+    keep_totals: bool = False
+    """Whether rows such as a final `Total` are readings."""
 
 
 @dataclass(slots=True)
@@ -89,6 +93,12 @@ class TableForm:
     """Descriptions of detection results that may surprise the user."""
     usual: str = ","
     """The separator that the file extension implies. `str()` names the actual separator only if it differs."""
+    keep_totals: bool = False
+
+    def batches(self, blocks: Iterable[str], line: int = 0) -> Iterator[RowBatch]:
+        """Split the file's text into rows, and mark its summary rows. `line` is the number of lines before `blocks`."""
+        batches = read_rows(blocks, self.separator, line)
+        return batches if self.keep_totals else without_totals(batches, self.data_line)
 
     def __str__(self) -> str:
         """Describe the format, such as `semicolons, decimal commas, names in line 4`; "" for plain CSV."""
@@ -121,17 +131,22 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
     head = _rows(text, separator, HEAD_ROWS, skipped)
     if not head:
         raise ReadingsError(f"{source}: empty; the first row of a CSV file names the attributes")
+    if not options.keep_totals:
+        sorted_rows = without_totals([RowBatch([row for _, row in head], [line for line, _ in head])], head[0][0])
+        head = [
+            one for batch in sorted_rows if not batch.is_summary for one in zip(batch.lines, batch.rows, strict=True)
+        ]
     place, data = _names(head, options, source)
     names_line, names = head[place]
     columns = _columns(names, head[data:], options, source)
-    form = TableForm(encoding, separator, names_line, head[data - 1][0], [], [])
+    form = TableForm(encoding, separator, names_line, head[data - 1][0], [], keep_totals=options.keep_totals)
     left_out = [line for line, _ in head[place + 1 : data]]
     if left_out:
         many = len(left_out) > 1
         form.notes.append(f"lines {left_out[0]} to {left_out[-1]} left out" if many else f"line {left_out[0]} left out")
     if columns and columns[0] is None and not names[0].strip() and any(row[0].strip() for _, row in head[data:]):
         form.notes.append("column 1, which has no name, left out")
-    evidence = _gather(text, separator, form.data_line, skipped, columns)
+    evidence = _gather(text, form, skipped, columns)
     _decide(form, columns, evidence, _quoted_codes(text, separator, len(columns), evidence), options, source)
     return form
 
@@ -333,16 +348,16 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
     return found
 
 
-def _gather(text: str, separator: str, after: int, skipped: int, columns: list[str | None]) -> list[Evidence]:
-    """Count each column's cells by lexical form, for type inference, over the complete rows after line `after`.
+def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None]) -> list[Evidence]:
+    """Count each column's cells by lexical form, for type inference, over the complete data rows.
 
     `skipped` is the number of lines before `text`.
     """
-    width = len(columns)
+    width, after = len(columns), form.data_line
     evidence = [Evidence(width) for _ in columns]
     names = [name or "" for name in columns]
-    for rows, lines, *_ in read_rows(blocks_of(text), separator, skipped):
-        if not rows:
+    for rows, lines, *_, is_summary in form.batches(blocks_of(text), skipped):
+        if not rows or is_summary:
             continue
         widths = set(map(len, rows))
         if widths == {0, width} and lines[0] > after:

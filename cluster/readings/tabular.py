@@ -1,8 +1,8 @@
 """Reads publications from CSV and similar files, plain or gzipped, as spreadsheets and data loggers write them.
 
 `table_form.py` detects the format from a sample, and rows are then parsed in batches, column by column. Invalid rows
-are reported and skipped. A cell that does not match its column's type is published as text, and reported with its line
-number.
+and summary rows are reported and skipped. A cell that does not match its column's type is published as text, and
+reported with its line number.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import cast
 
 from cluster.readings.cells import EMPTY, IS_NAME, Odd
-from cluster.readings.contents import LINE_BYTES_MAX, SAMPLE_BYTES, Blocks, Contents, encoding_of
+from cluster.readings.contents import LINE_BYTES_MAX, SAMPLE_BYTES, Blocks, Contents, encoding_of, lines_of
 from cluster.readings.json_lines import JsonLinesFile, parse_json_line
-from cluster.readings.rows import read_rows
 from cluster.readings.source import Publication, ReadingsError, ReadingsReport
 from cluster.readings.table_form import TableForm, TableOptions, detect_form
+from cluster.readings.totals import label_of
 from cluster.readings.values import ValueRefused
 
 __all__ = ["LINE_BYTES_MAX", "CsvFile", "JsonLinesFile", "parse_json_line"]
@@ -82,8 +82,14 @@ class _Pass:
 
     def publications(self) -> Iterator[Publication]:
         report = self._report
-        for rows, lines, trouble, at, damaged in read_rows(self._blocks, self._form.separator):
+        for rows, lines, trouble, at, damaged, is_summary in self._form.batches(self._blocks):
             self._progress.fraction = self._blocks.fraction
+            if is_summary:
+                text = f"the row {label_of(rows[0])[:40]!r} is a summary and is left out; --keep-totals publishes it"
+                report.note("summary", self._file, lines[0], text)
+                continue
+            if not isinstance(lines, range):
+                self._note_joined_lines(rows, lines)
             for column in self._columns:
                 if column is not None:
                     column.trim_cache()
@@ -97,6 +103,17 @@ class _Pass:
                 report.trouble(self._file, 0, trouble)
             elif trouble:
                 self._refuse(at, trouble)
+
+    def _note_joined_lines(self, rows: list[list[str]], lines: Sequence[int]) -> None:
+        """Report each quoted cell that contains a line with a whole row's separators. Its quote may be a stray one."""
+        separator = self._form.separator
+        for line, row in zip(lines, rows, strict=True):
+            text = separator.join(row)
+            if line > self._form.data_line and ("\n" in text or "\r" in text):
+                joined = list(lines_of(text))
+                if any(one.count(separator) >= max(self._width - 1, 1) for one in joined[1:]):
+                    about = f"a quote joins this line and the next {len(joined) - 1} into one row; is it a stray quote?"
+                    self._report.note("joined", self._file, line - len(joined) + 1, about)
 
     def _refuse(self, line: int, reason: str) -> None:
         self._report.rows += 1

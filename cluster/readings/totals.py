@@ -1,0 +1,105 @@
+"""Separates the rows that summarise a table, such as `Total` or `Average`, from its readings.
+
+A row is a *candidate* if its first non-empty cell is such a label, and it has numbers but no date. A station or a
+category can be called "Total" too, so the label alone does not decide. A candidate is a summary if
+
+    no reading follows it, and the same label has not occurred among the readings; or
+    its label stands in a column of numbers or dates, or is "Subtotal".
+
+Candidates are therefore held back until the next reading or the end of the file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from cluster.readings.rows import RowBatch
+
+HELD_MAX: Final = 64
+"""Maximum number of consecutive candidates. A longer run consists of readings."""
+
+_LABEL = re.compile(
+    r"""^[ *=]*(?:
+        (?P<part> sub-?[ ]?totale?s? | sous-total | zwischensumme | teilergebnis )
+      | (?P<name> min\.? | max\.? | m[ií]nim(?:um|o) | m[aá]xim(?:um|o) | count | media )
+      | (?:grand[ ]|overall[ ]|gran[ ])? (?:total(?:e|es|s)? | totaal | totalt | sum | suma | summe | somme | somma
+          | gesamt(?:summe|ergebnis)? | insgesamt | average | avg\.? | mean | median | promedio | moyenne | mittelwert
+          | durchschnitt | razem | итого | 合計 | 合计 | 总计) (?:[ ](?:general|général|result))?
+    )[ *:]*(?:\([^()\n]{0,30}\):?[ ]*)?$""",
+    re.VERBOSE | re.IGNORECASE | re.MULTILINE,
+)
+"""The labels of summary rows. The group `name` has the labels that are also common names."""
+_DATE = re.compile(r"\d{4}-\d\d-\d\d|\d\d?/\d\d?/\d\d|\d\d?\.\d\d?\.\d{4}|^1\d{9}(?:\d{3})?$")
+_AMOUNT = re.compile(r"\s*(?:[+-]?[.,]?\d|=)")
+
+
+def without_totals(batches: Iterable[RowBatch], after_line: int) -> Iterator[RowBatch]:
+    """Yield the same rows, but summaries in batches of their own that have `is_summary` set.
+
+    Args:
+        after_line: The last line before the data. Rows up to it are never summaries.
+    """
+    sorter = _Sorter(after_line)
+    for batch in batches:
+        yield from sorter.sort(batch)
+    yield from sorter.finish()
+
+
+def label_of(row: list[str]) -> str:
+    """Return a row's first non-empty cell."""
+    return next(filter(str.strip, row), "").strip()
+
+
+class _Sorter:
+    def __init__(self, after_line: int) -> None:
+        self._after_line = after_line
+        self._previous: list[str] = []
+        """The latest reading."""
+        self._held: list[tuple[int, list[str]]] = []
+        self._names: set[str] = set()
+        """The labels that turned out to belong to readings."""
+
+    def sort(self, batch: RowBatch) -> Iterator[RowBatch]:
+        rows, lines = batch.rows, batch.lines
+        starts = "\n".join([row[0] or label_of(row) for row in rows if row])
+        begin = 0
+        for at, row in enumerate(rows) if self._held or _LABEL.search(starts) else ():
+            if lines[at] <= self._after_line or not (filled := sum(map(bool, map(str.strip, row)))):
+                continue
+            is_footnote = filled == 1 and len(row) != 1 and bool(self._held) and not _AMOUNT.match(label_of(row))
+            if len(self._held) < HELD_MAX and (is_footnote or self._is_candidate(row)):
+                yield RowBatch(rows[begin:at], lines[begin:at])
+                self._held.append((lines[at], row))
+                begin = at + 1
+            elif filled > 1 or len(row) > 1:
+                yield from self._release(is_end=False)
+                self._previous = row
+        if not self._held and rows and lines[-1] > self._after_line:
+            self._previous = next((row for row in reversed(rows) if any(row)), self._previous)
+        yield batch._replace(rows=rows[begin:], lines=lines[begin:]) if begin else batch
+
+    def finish(self) -> Iterator[RowBatch]:
+        return self._release(is_end=True)
+
+    def _is_candidate(self, row: list[str]) -> bool:
+        label = label_of(row)
+        if not self._previous or not _LABEL.fullmatch(label) or label.lower() in self._names:
+            return False
+        return any(map(_AMOUNT.match, row)) and not any(_DATE.search(cell.strip()) for cell in row)
+
+    def _release(self, *, is_end: bool) -> Iterator[RowBatch]:
+        held, self._held = self._held, []
+        labels = [_LABEL.fullmatch(label_of(row)) for _, row in held]
+        is_footer = is_end and (len(held) > 1 or any(found and not found["name"] for found in labels))
+        for (line, row), found in zip(held, labels, strict=True):
+            is_summary = is_footer or (found is not None and bool(found["part"] or self._is_out_of_place(row)))
+            if found is not None and not is_summary:
+                self._names.add(found[0].lower())
+            yield RowBatch([row], [line], is_summary=is_summary)
+
+    def _is_out_of_place(self, row: list[str]) -> bool:
+        """Return whether the row's label stands in a column in which the latest reading has a number or a date."""
+        column = next(column for column, cell in enumerate(row) if cell.strip())
+        return column < len(self._previous) and _AMOUNT.match(self._previous[column]) is not None
