@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
-    ("errors", "messages", "duration", "clock", "loopback"),
+    ("errors", "messages", "duration", "clock", "loopback", "timestamps"),
     ("wire", "yaml_lines"),
     ("language",),
     ("folding",),
@@ -80,6 +80,7 @@ ALLOWED = {
     ("cluster.config.loading", "pathlib"): "load_config resolves paths, for those who act",
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",
+    ("cluster.timestamps", "datetime"): "it parses the timestamps that it is given",
     ("cluster.users.document", "pathlib"): "read_users reads a file, for those who act",
     ("cluster.users.secrets", "datetime"): "the end of a secret, a moment that the file gives",
     ("cluster.index.generate", "os"): "numba reads from the environment for which processor it compiles",

@@ -26,7 +26,8 @@ from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, Readi
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
 from cluster.readings.source import TROUBLES_KEPT, Publication
-from cluster.readings.times import ORDERS, Times, survey_times
+from cluster.readings.times import Times, survey_times
+from cluster.timestamps import ORDERS
 
 BAR_STEPS = 1_000
 REPORT_AFTER_S = 2.0

@@ -16,7 +16,7 @@ docs/reference/input-files.md.
     totals        finds the summary rows of a CSV file
     madrid        reads Madrid's air-quality files
     generator     generates synthetic air-quality readings
-    times         parses timestamps
+    times         detects the format and range of a file's timestamps
     ordering      sorts readings by time
     reading       extracts (station, quantity, value, time) from a publication
     limits        loads air-quality limit values

@@ -17,7 +17,7 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from cluster.language.normal import Value
-from cluster.readings.times import seconds_at
+from cluster.timestamps import seconds_at
 
 YEAR_1_S: Final = -62_135_596_800
 

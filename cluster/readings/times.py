@@ -1,77 +1,16 @@
-"""Parses the timestamps in files of readings.
-
-A number is Unix time in seconds, milliseconds, microseconds or nanoseconds, detected by magnitude. Text is ISO 8601 or
-a date such as 02/03/2026, whose day-month order is inferred from the file's other dates.
-"""
+"""Detects the format and range of the timestamps in a file of readings, including the order of day and month."""
 
 from __future__ import annotations
 
 import math
-import re
 import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Final
 
 from cluster.language.normal import Value
 from cluster.readings.source import Publication, ReadingsError
-
-UNITS: Final = ((1e11, 1.0, "seconds"), (1e14, 1e3, "milliseconds"), (1e17, 1e6, "microseconds"))
-"""The units of numeric timestamps, as (upper bound, units per second, name). Larger numbers are nanoseconds."""
-
-EARLIEST: Final = 315_532_800.0
-"""The start of 1980. In a file with later times, an earlier one is assumed to come from a clock that was never set."""
-
-Order = str
-ORDERS: Final = ("day-first", "month-first")
-
-_DATE = re.compile(
-    r"(\d{1,4})\s*([./-])\s*(\d{1,2})\s*\2\s*(\d{1,4})"
-    r"(?:[ T,]+(\d{1,2})[:.](\d\d)(?:[:.](\d\d)(?:[.,]\d+)?)?\s*(?:([ap])\.?m\.?)?)?",
-    re.IGNORECASE | re.ASCII,
-)
-
-
-def seconds_at(value: Value, order: Order | None = None) -> float | None:
-    """Convert a timestamp to Unix time in seconds, or None if it is invalid. The default time zone is UTC."""
-    if isinstance(value, str):
-        return _written(value.strip(), order)
-    if value is None or isinstance(value, bool):
-        return None
-    for below, divisor, _ in UNITS:
-        if abs(value) < below:
-            return value / divisor
-    return value / 1e9
-
-
-def form_of(value: Value) -> str:
-    """Return the name of a timestamp's format: "text", "seconds", "milliseconds", "microseconds" or "nanoseconds"."""
-    if isinstance(value, str):
-        return "text"
-    return next((name for below, _, name in UNITS if abs(value or 0) < below), "nanoseconds")
-
-
-def _written(text: str, order: Order | None) -> float | None:
-    match = _DATE.fullmatch(text)
-    try:
-        if match is None or len(match[1]) == 4:
-            if text.replace(".", "", 1).isdecimal() and len(text.partition(".")[0]) > 8:
-                return seconds_at(float(text))
-            moment = datetime.fromisoformat(re.sub(r"^(\d{4})[/.](\d\d?)[/.]", r"\1-\2-", text))
-        else:
-            first, second, year = int(match[1]), int(match[3]), int(match[4])
-            month_first = order == "month-first" if order is not None else second > 12
-            day, month = (second, first) if month_first else (first, second)
-            hour = int(match[5] or 0)
-            if match[8]:
-                hour = hour % 12 + (12 if match[8] in "pP" else 0)
-            moment = datetime(
-                year + 2000 if year < 100 else year, month, day, hour, int(match[6] or 0), int(match[7] or 0)
-            )
-    except (ValueError, OverflowError):
-        return None
-    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
+from cluster.timestamps import DATE, EARLIEST, ORDERS, Order, form_of, seconds_at
 
 
 @dataclass(slots=True)
@@ -136,7 +75,7 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
                 others.update(publication)
             continue
         if isinstance(value, str) and order is None:
-            match = _DATE.fullmatch(value.strip())
+            match = DATE.fullmatch(value.strip())
             if match is not None and len(match[1]) < 4:
                 day_first = day_first or int(match[1]) > 12 or match[2] == "."
                 month_first = month_first or int(match[3]) > 12 or bool(match[8])

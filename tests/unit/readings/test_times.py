@@ -8,7 +8,8 @@ import pytest
 
 from cluster.readings import ReadingsError
 from cluster.readings.ordering import by_time
-from cluster.readings.times import Times, seconds_at, survey_times
+from cluster.readings.times import Times, survey_times
+from cluster.timestamps import seconds_at
 
 HOUR = 1_772_326_800
 """2026-03-01 01:00 UTC."""
@@ -26,7 +27,7 @@ HOUR = 1_772_326_800
         ("2026-03-01T01:00:00Z", HOUR),
         ("2026-03-01T02:00:00+01:00", HOUR),
         ("2026-03-01 01:00", HOUR),
-        ("2026/3/1 01:00:00", None),
+        ("2026/3/1 01:00:00", HOUR),
         ("2026/03/01 01:00", HOUR),
         ("1.3.2026 01:00", HOUR),
         ("01.03.26 1:00:00", HOUR),
