@@ -4,7 +4,7 @@ Results are retained so that a new subscriber learns the current state:
 
     entered, left   the latest per key
     silent, back    the latest per key, separately from entered and left
-    top             each emitted reading until it leaves the window; with `distinct`, the latest per value
+    top             each emitted reading until it leaves the window; with `distinct` or `latest`, the latest per value
     every           the latest per value of `latest`
     others          the latest per key
 
@@ -126,13 +126,15 @@ class ResultWriter:
         if facts.what == "entered" or (facts.what == "silent" and query.expect is not None):
             return UNTIL_UNPUBLISHED
         valid_for_ms = self._limits.forget_ms
-        if query.top is not None and query.within is not None and facts.what == "reading":
+        if query.top is not None and isinstance(query.within, int) and facts.what in ("reading", "left"):
             valid_for_ms = max(1, (accepted_us + query.within - now_us) // 1000)
         return min(valid_for_ms, self._limits.valid_ms_max)
 
     def _replacing_key(self, facts: Facts, own: dict[str, Any]) -> str:
         query, what = self._query, REPLACES.get(facts.what, facts.what)
-        if query.top is not None and query.distinct is None and what == "reading":
+        if query.top is not None and what == "entered":
+            what = "reading"  # a device that has left a ranking replaces its ranked reading
+        if query.top is not None and (query.distinct or query.latest) is None and what == "reading":
             return ""
         values = [what, *(facts.key or ())] if what != "full" else [what]
         apart = query.distinct or query.latest

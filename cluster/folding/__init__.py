@@ -8,10 +8,12 @@ docs/reference/rules.md for the language.
     expression         the syntax tree of conditions and values
     expression_parser  parses expressions
     printer            formats expressions as text
+    spans              the lengths of windows and periods, and calendar periods in a time zone
     query              a parsed rule, and the validation of its options
     query_parser       parses a rule's text
     subscription       splits a subscription into filter and rule
     keywords           builds a rule from the keyword arguments of `subscribe()`
+    hints              finds expressions that can never be true
     keys               computes grouping keys (`per`)
 
     rows               the `Rule` interface, and its inputs, results and limits

@@ -35,14 +35,25 @@ from cluster.folding.expression import (
     Placed,
     PresentValue,
     RowFunction,
+    Selected,
     Tested,
     ValueNode,
 )
-from cluster.folding.windows import NEVER, Accumulator, Members, NewestValue, SlidingWindow, Tally
+from cluster.folding.spans import Readings, length_of
+from cluster.folding.windows import (
+    NEVER,
+    Accumulator,
+    Increase,
+    Members,
+    NewestValue,
+    PreviousValue,
+    SlidingWindow,
+    Tally,
+)
 from cluster.language import geo
 from cluster.language.context import Context, ContextName, bound_predicate, names_of
 from cluster.language.evaluate import evaluate
-from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate
+from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate, Scalar
 
 Attributes = Mapping[str, Any]
 Memory = list[Accumulator]
@@ -71,7 +82,7 @@ class RowMemory:
 
     Args:
         nodes: The expressions, which share accumulators for identical function calls.
-        limit: Maximum number of values in a window, and of distinct values counted by `how_many`.
+        limit: Maximum number of values in an exact window, and of distinct values counted by `how_many`.
         context: The values of `$names`, looked up on every evaluation.
     """
 
@@ -88,11 +99,15 @@ class RowMemory:
                     self._places[name] = len(self._functions)
                     self._functions.append(node)
         self._operands = [self._operand(function) for function in self._functions]
-        self._windows: list[tuple[int, str, int]] = [
-            (place, node.function, node.span_us)
-            for place, node in enumerate(self._functions)
-            if isinstance(node, Aggregate) and node.span_us is not None
-        ]
+        windowed = [(place, node) for place, node in enumerate(self._functions) if isinstance(node, Aggregate)]
+        self._all_windows = [(place, node.function, length_of(node.span)) for place, node in windowed if node.span]
+        self._windows = [(place, node.function, node.span) for place, node in windowed if isinstance(node.span, int)]
+        """The time windows: each one's place in a key's memory, its function and its length."""
+        self.longest_us = max((span_us for _, _, span_us in self._windows), default=0)
+        self.is_unbounded = len(self._windows) < len(self._functions) or any(
+            node.function == "increase" for _, node in windowed
+        )
+        """Whether a reading can affect results for ever, as with `last(x)`, rather than only during a time window."""
         self.used = bool(self._functions)
         self.told_names = tuple(one.name for one in expression.walk(*nodes) if isinstance(one, LastTold))
 
@@ -107,45 +122,54 @@ class RowMemory:
         return [_new(function) for function in self._functions]
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
-        """Update a key's windows, totals and last values with a reading. Raises RefusedError if a window is full."""
+        """Update a key's windows, totals and last values with a reading. Raises RefusedError if `how_many` is full."""
         for accumulator, function, operand in zip(memory, self._functions, self._operands, strict=True):
-            if type(accumulator) is NewestValue:
+            if type(function) is Aggregate:
+                value = accepted(function.function, 1 if operand is None else operand(attributes, memory))
+                if value is not None:
+                    self._aggregate(accumulator, function, value, at_us)
+            elif type(accumulator) is NewestValue:
                 assert isinstance(function, LastValue | LastTold)
                 value = attributes.get(function.name)
                 if value is not None:
                     accumulator.newest = value
-            elif type(accumulator) is Members:
+            else:
                 assert isinstance(function, HowMany)
+                assert type(accumulator) is Members
                 name = attributes.get(function.name)
                 if name is not None:
                     accumulator.set(name, True if operand is None else operand(attributes, memory), self._limit)
+
+    def _aggregate(self, accumulator: Accumulator, node: Aggregate, value: Any, at_us: int) -> None:
+        if type(accumulator) is Increase:
+            value = accumulator.step_to(value)
+            accumulator = accumulator.steps
+        if type(accumulator) is SlidingWindow:
+            span = node.span
+            if type(span) is int:
+                accumulator.add(node.function, at_us, value, span, self._limit)
             else:
-                assert isinstance(function, Aggregate)
-                number = 1 if operand is None else operand(attributes, memory)
-                if function.function == "count":
-                    number = None if number is None else 1
-                if type(number) is not int and type(number) is not float:
-                    continue
-                if type(accumulator) is SlidingWindow:
-                    accumulator.add(function.function, at_us, number, self._limit)
-                else:
-                    assert type(accumulator) is Tally
-                    accumulator.add(number)
+                assert type(span) is Readings
+                position = accumulator.next_position
+                accumulator.add(node.function, position, value, span.count, self._limit)
+                accumulator.expire(node.function, position - span.count)
+        elif type(accumulator) is NewestValue:
+            if node.function == "last" or accumulator.newest is None:
+                accumulator.newest = value
+        else:
+            assert isinstance(accumulator, Tally | PreviousValue)
+            accumulator.add(value)
 
     def expire(self, memory: Memory, at_us: int) -> None:
         """Evict expired values from the sliding windows. A value with timestamp t expires at t + span."""
         for place, function, span_us in self._windows:
-            accumulator = memory[place]
-            assert type(accumulator) is SlidingWindow
-            accumulator.expire(function, at_us - span_us)
+            _window(memory[place]).expire(function, at_us - span_us)
 
     def next_us(self, memory: Memory) -> int:
         """Return the time at which the next value expires from a window, or NEVER if all windows are empty."""
         soonest = NEVER
         for place, _, span_us in self._windows:
-            accumulator = memory[place]
-            assert type(accumulator) is SlidingWindow
-            soonest = min(soonest, accumulator.oldest_us + span_us)
+            soonest = min(soonest, _window(memory[place]).oldest_us + span_us)
         return soonest
 
     def record_result(self, memory: Memory) -> None:
@@ -155,14 +179,27 @@ class RowMemory:
                 accumulator.told = accumulator.newest
 
     def size(self, memory: Memory) -> int:
-        total = 0
+        """Estimate the memory of a key's accumulators in bytes."""
+        total = 64
         for accumulator in memory:
-            total += 64
-            if type(accumulator) is SlidingWindow:
-                total += 80 * len(accumulator)
-            elif type(accumulator) is Members:
-                total += 150 * len(accumulator.satisfied)
+            total += accumulator.size
         return total
+
+    def summarise(self, memory: Memory) -> bool:
+        """Summarise a key's long windows to save memory, and return whether any window changed."""
+        changed = False
+        for place, function, length in self._all_windows:
+            changed |= _window(memory[place]).summarise(function, length)
+        return changed
+
+    def retire(self, memory: Memory, name: str, value: Scalar) -> bool:
+        """Remove a device from each `how_many` that counts the attribute `name`. Return whether one had counted it."""
+        removed = False
+        for accumulator, function in zip(memory, self._functions, strict=True):
+            if isinstance(function, HowMany) and function.name == name:
+                assert type(accumulator) is Members
+                removed |= accumulator.remove(value)
+        return removed
 
     # Compilation ---------------------------------------------------------------------------------------------------
 
@@ -194,6 +231,9 @@ class RowMemory:
             return absolute
         if isinstance(node, Distance):
             return _distance(node, self._context)
+        if isinstance(node, Selected):
+            selected, holds = self._value(node.operand), self._condition(node.condition)
+            return lambda attributes, memory: selected(attributes, memory) if holds(attributes, memory) else None
         return self._row_function(node)
 
     def _row_function(self, node: RowFunction) -> Evaluator:
@@ -207,22 +247,13 @@ class RowMemory:
                 return lambda attributes, memory: len(memory[place].satisfied)  # type: ignore[union-attr]
             return lambda attributes, memory: memory[place].count  # type: ignore[union-attr]
         function = node.function
-        if node.span_us is None:
-            return lambda attributes, memory: memory[place].result(function)  # type: ignore[union-attr]
-        if function == "count":
-            return lambda attributes, memory: len(memory[place])  # type: ignore[arg-type]
-        if function == "mean":
-
-            def mean(attributes: Attributes, memory: Memory) -> Any:
-                window = memory[place]
-                assert type(window) is SlidingWindow
-                total = window.total("sum")
-                return None if total is None else total / len(window)
-
-            return mean
-        if function == "sum":
-            return lambda attributes, memory: memory[place].total("sum") or 0  # type: ignore[union-attr]
-        return lambda attributes, memory: memory[place].total(function)  # type: ignore[union-attr]
+        if function == "previous":
+            return lambda attributes, memory: memory[place].previous  # type: ignore[union-attr]
+        if function == "increase":
+            return lambda attributes, memory: memory[place].steps.result("sum")  # type: ignore[union-attr]
+        if function in ("first", "last") and node.span is None:
+            return lambda attributes, memory: memory[place].newest  # type: ignore[union-attr]
+        return lambda attributes, memory: memory[place].result(function)  # type: ignore[union-attr]
 
     def _condition(self, node: ConditionNode) -> Evaluator:
         if isinstance(node, Compared):
@@ -260,7 +291,25 @@ def _new(function: RowFunction) -> Accumulator:
         return NewestValue()
     if isinstance(function, HowMany):
         return Members()
-    return Tally() if function.span_us is None else SlidingWindow()
+    if function.function == "previous":
+        return PreviousValue()
+    if function.function in ("first", "last") and function.span is None:
+        return NewestValue()
+    values = Tally() if function.span is None else SlidingWindow()
+    return Increase(values) if function.function == "increase" else values
+
+
+def _window(accumulator: Accumulator) -> SlidingWindow:
+    window = accumulator.steps if type(accumulator) is Increase else accumulator
+    assert type(window) is SlidingWindow
+    return window
+
+
+def accepted(function: str, value: Any) -> Any:
+    """Return what an aggregate function takes from its operand's value, or None if the function skips the value."""
+    if function == "count":
+        return None if value is None else 1
+    return value if type(value) is float or type(value) is int or function in ("first", "last", "previous") else None
 
 
 def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:

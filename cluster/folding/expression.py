@@ -5,8 +5,11 @@ functions over earlier readings with the same key:
 
     no2                       the attribute's value in the current reading
     last(no2)                 the key's most recent value; joins sources that each send one attribute
-    mean(no2, 30m)            the mean of the last 30 minutes, or of all the key's readings if no window is given;
-                              likewise min, max, sum and count
+    previous(no2)             the value before the most recent one
+    mean(no2, 30m)            the mean of the last 30 minutes, of the last `10 readings`, or of all the key's readings
+                              if no window is given; likewise min, max, sum, count, first and last
+    increase(kwh, 1h)         how much a counter has counted, across resets
+    last(temp where k == 1)   `where` selects the readings that a function sees
     how_many(sensor, no2 > 4) the number of sensors whose latest reading satisfies the optional condition
     told(no2)                 the value at the time of the key's last result
     $limit                    the current value of a context variable
@@ -22,10 +25,11 @@ from collections.abc import Iterator
 
 import msgspec
 
+from cluster.folding.spans import Readings
 from cluster.language.context import ContextName
 from cluster.language.tree import Predicate, Scalar
 
-AGGREGATES = ("mean", "min", "max", "sum", "count")
+AGGREGATES = ("mean", "min", "max", "sum", "count", "first", "last", "increase")
 
 
 class Constant(msgspec.Struct, frozen=True):
@@ -69,13 +73,20 @@ class LastTold(msgspec.Struct, frozen=True):
     name: str
 
 
+class Selected(msgspec.Struct, frozen=True):
+    """`operand where condition`: the operand's value if the reading satisfies the condition, else unknown."""
+
+    operand: ValueNode
+    condition: ConditionNode
+
+
 class Aggregate(msgspec.Struct, frozen=True):
-    """A call of one of AGGREGATES, such as `mean(no2, 30m)`."""
+    """A call of `previous` or one of AGGREGATES, such as `mean(no2, 30m)`."""
 
     function: str
     operand: ValueNode | None
     """None for `count()`, which counts readings."""
-    span_us: int | None
+    span: int | Readings | None
     """The window length, or None to aggregate all of the key's readings."""
 
 
@@ -147,6 +158,7 @@ ValueNode = (
     | Distance
     | LastValue
     | LastTold
+    | Selected
     | Aggregate
     | HowMany
 )
@@ -162,6 +174,8 @@ def children(node: Node) -> tuple[Node, ...]:
         return node.operands
     if isinstance(node, Aggregate):
         return () if node.operand is None else (node.operand,)
+    if isinstance(node, Selected):
+        return node.operand, node.condition
     if isinstance(node, HowMany):
         return () if node.condition is None else (node.condition,)
     if isinstance(node, Absolute | Tested | Negated | NotTrue):

@@ -36,18 +36,26 @@ from cluster.folding.expression import (
     Placed,
     PresentValue,
     RowFunction,
+    Selected,
     Tested,
     ValueNode,
 )
 from cluster.folding.lexer import SECOND, rule_tokens
+from cluster.folding.spans import MAX_MONTHS, MAX_READINGS, Months, Readings, Span
 from cluster.language import tree
 from cluster.language.context import ContextName
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.parser import BUILTINS, TESTS, Parser, predicate_at
 from cluster.language.tree import Scalar
 
-FUNCTIONS = ("abs", "distance", "last", "told", "how_many", *AGGREGATES)
+FUNCTIONS = ("abs", "distance", "previous", "told", "how_many", *AGGREGATES)
 MAX_DURATION_US = 31 * 86_400 * SECOND
+COUNTED_UNITS: dict[str, tuple[type[Readings | Months], int]] = {
+    "reading": (Readings, 1),
+    "month": (Months, 1),
+    "year": (Months, 12),
+}
+"""The units that follow a number as a separate word, with the span that each gives and its multiplier."""
 MAX_VALUES = 256
 """Maximum number of values in one expression. Evaluation can recurse once per value."""
 MAX_ROW_FUNCTIONS = 16
@@ -82,8 +90,10 @@ class ExpressionParser(Parser[Node]):
             raise self.error(f"expected one of {', '.join(AGGREGATES)} with parentheses", found=True)
         position = self._begin()
         found = self._factor(0)
+        if isinstance(found, LastValue):
+            return Aggregate("last", PresentValue(found.name), None)
         assert isinstance(found, Aggregate), "the first token is an aggregate's name"
-        if found.span_us is not None:
+        if found.span is not None:
             raise FilterError("the time is given once, as 'within', and not in the function", position=position)
         return found
 
@@ -94,6 +104,33 @@ class ExpressionParser(Parser[Node]):
             raise self.error(f"{what} needs a time, such as 90 (seconds), 10m or 1h", found=True)
         self.at += 1
         return checked_duration(what, int(value) if kind == "time" else round(min(value, 1e12) * SECOND), position)
+
+    def span(self, what: str) -> Span:
+        """Parse a duration, or a number of `readings`, `months` or `years`. `what` names the option in errors."""
+        unit = self._counted_unit()
+        if unit is None:
+            return self.duration(what)
+        _, count, position = self.tokens[self.at]
+        self.at += 2
+        kind, multiplier = COUNTED_UNITS[unit]
+        limit = (MAX_READINGS if kind is Readings else MAX_MONTHS) // multiplier
+        if type(count) is not int or not 1 <= count <= limit:
+            raise FilterError(f"{what} needs a whole number of {unit}s, 1 to {limit}", position=position, limit=limit)
+        return kind(count * multiplier)
+
+    def _counted_unit(self) -> str | None:
+        """Return the unit if the next two tokens are a literal and one of COUNTED_UNITS, else None."""
+        if self.tokens[self.at][0] != "literal" or self.tokens[self.at + 1][0] != "name":
+            return None
+        unit = str(self.tokens[self.at + 1][1]).lower().removesuffix("s")
+        return unit if unit in COUNTED_UNITS else None
+
+    def _window(self, function: str) -> int | Readings:
+        position = self.position
+        span = self.span(function)
+        if isinstance(span, Months):
+            raise FilterError("a sliding window needs a fixed length, such as 30d, not months", position=position)
+        return span
 
     def literal(self) -> Scalar:
         """Parse a string, a bool or a number with an optional minus sign."""
@@ -231,8 +268,8 @@ class ExpressionParser(Parser[Node]):
 
     def _call(self, name: str, depth: int) -> ValueNode:
         """Parse the arguments between a function's parentheses."""
-        if name in ("last", "told"):
-            return LastValue(self.name()) if name == "last" else LastTold(self.name())
+        if name == "told":
+            return LastTold(self.name())
         if name == "how_many":
             counted = self.name()
             if not self.accept(","):
@@ -241,15 +278,21 @@ class ExpressionParser(Parser[Node]):
             condition = self._condition(self._chain(depth), position)
             _check_stateless(condition, position)
             return HowMany(counted, condition)
-        if name == "count" and self.tokens[self.at][0] in (")", "time"):
+        if name == "count" and (self.tokens[self.at][0] in (")", "time") or self._counted_unit()):
             # count() and count(10m) count all readings, whatever their attributes.
-            return Aggregate(name, None, None if self.tokens[self.at][0] == ")" else self.duration(name))
+            return Aggregate(name, None, None if self.tokens[self.at][0] == ")" else self._window(name))
         position = self.position
         operand = _value(self._arithmetic(depth), position)
         if name == "abs":
             return Absolute(operand)
+        if self.accept_word("where"):
+            begin = self.position
+            operand = Selected(operand, self._condition(self._chain(depth), begin))
         _check_stateless(operand, position)
-        return Aggregate(name, operand, self.duration(name) if self.accept(",") else None)
+        span = self._window(name) if name != "previous" and self.accept(",") else None
+        if name == "last" and span is None and isinstance(operand, PresentValue):
+            return LastValue(operand.name)
+        return Aggregate(name, operand, span)
 
 
 def _value(node: Node, position: int) -> ValueNode:
@@ -266,7 +309,7 @@ def _numeric(node: Node, position: int) -> ValueNode:
 
 def _check_stateless(node: Node, position: int) -> None:
     if expression.is_stateful(node):
-        raise FilterError("last, told, how_many and aggregates cannot be nested", position=position)
+        raise FilterError("last, previous, told, how_many and aggregates cannot be nested", position=position)
 
 
 def _check_row_functions(node: Node, position: int) -> None:

@@ -11,13 +11,16 @@ from typing import TYPE_CHECKING, Any, Required, TypedDict, Unpack, overload
 
 from cluster.duration import Duration, seconds_of
 from cluster.errors import FilterError
-from cluster.folding.expression_parser import ExpressionParser, checked_duration
+from cluster.folding.expression_parser import COUNTED_UNITS, ExpressionParser, checked_duration
 from cluster.folding.lexer import SECOND
 from cluster.folding.query import OPTIONS, RULES, ExpectedKeys, Query, checked
-from cluster.folding.query_parser import CONDITIONS, COUNTS, NAMES, OPTION_WORDS, TIMES, parse_option
+from cluster.folding.query_parser import CONDITIONS, COUNTS, NAMES, OPTION_WORDS, SPANS, TIMES, parse_option
+from cluster.folding.spans import zone_named
 from cluster.language import tree
 
 if TYPE_CHECKING:
+    from zoneinfo import ZoneInfo
+
     from cluster.language.builder import Expression
 
     Condition = str | Expression
@@ -68,8 +71,11 @@ class TopKeywords(TimeKeywords, total=False):
     by: Required[str]
     """The ranking expression and direction: "no2 desc" for the highest values, "no2 asc" for the lowest."""
     within: Required[Duration]
+    """The sliding window: a duration, or a count such as "100 readings"."""
     distinct: str
     """An attribute, such as "station". Only the best reading for each of its values is ranked."""
+    latest: str
+    """An attribute, such as "station". Only the newest reading for each of its values is ranked."""
     per: str | Sequence[str]
 
 
@@ -78,6 +84,7 @@ class AtMostKeywords(TimeKeywords, total=False):
 
     at_most: Required[int]
     within: Required[Duration]
+    timezone: str | ZoneInfo
     per: str | Sequence[str]
 
 
@@ -85,6 +92,7 @@ class EveryKeywords(TimeKeywords, total=False):
     """Keywords of the `every` rule, which delivers readings in one batch per period, and `urgent` ones immediately."""
 
     every: Required[Duration]
+    timezone: str | ZoneInfo
     latest: str
     """An attribute, such as "station". Each period delivers only the newest reading for each of its values."""
     urgent: Condition
@@ -104,7 +112,9 @@ class ShowKeywords(TimeKeywords, total=False):
     within: Duration
     """The time window to aggregate. Defaults to the reporting interval `every`, or without one to all readings."""
     every: Duration
-    """The reporting interval. By default, every reading triggers a report."""
+    """The reporting interval, such as "1h", "1 month" or "100 readings". By default, each reading triggers a report."""
+    timezone: str | ZoneInfo
+    """The time zone in which days, weeks and months start, such as "Europe/Madrid". The default is UTC."""
     per: str | Sequence[str]
 
 
@@ -127,6 +137,7 @@ class AnyRuleKeywords(TimeKeywords, total=False):
     only: Condition
     show: str | Sequence[str]
     within: Duration
+    timezone: str | ZoneInfo
     per: str | Sequence[str]
 
 
@@ -173,7 +184,10 @@ def query_of(**keywords: Any) -> Query:
 
 
 def _read(name: str, value: Any, fields: dict[str, Any]) -> None:
-    if name in TIMES:
+    is_counted = name in SPANS and isinstance(value, str) and any(unit in value.lower() for unit in COUNTED_UNITS)
+    if name == "timezone":
+        fields[name] = zone_named(str(value)).key
+    elif name in TIMES and not is_counted:
         try:
             seconds = seconds_of(value, name)
             fields[name] = checked_duration("it", round(min(seconds, 1e12) * SECOND))

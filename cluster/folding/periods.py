@@ -2,7 +2,7 @@
 
 An urgent reading is released immediately, after the buffered readings of the same publisher, which preserves
 per-publisher order. No reading is dropped, except that `latest` keeps only the newest for each value of an attribute.
-Periods are aligned to the Unix epoch.
+`spans.py` defines the periods.
 """
 
 from __future__ import annotations
@@ -14,9 +14,23 @@ import msgspec
 from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
+from cluster.folding.rows import (
+    ROW_SIZE,
+    Arrival,
+    ExpressionRule,
+    FoldLimits,
+    FoldRow,
+    RuleResult,
+    full,
+    seconds_text,
+    size_of,
+)
+from cluster.folding.spans import Calendar, Months
 from cluster.folding.windows import NEVER, Accumulator
 from cluster.language.context import Context
+
+PUBLISHER_SIZE, HELD_SIZE, NAME_SIZE = 300, 80, 180
+"""Estimated memory in bytes of the buffer's entries for a publisher, a reading and a value of `latest`."""
 
 
 class PeriodRow(FoldRow, array_like=True, tag=15):
@@ -25,19 +39,24 @@ class PeriodRow(FoldRow, array_like=True, tag=15):
     held: dict[str, dict[int, Arrival]] = msgspec.field(default_factory=dict)
     """The buffered readings, by publisher and then by arrival index."""
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
-    """With `latest station`, for example, maps each station to its buffered reading: (publisher, arrival index)."""
+    """With `latest station`, for example, maps each station to its newest reading: (publisher, arrival index)."""
     next_place: int = 0
     count: int = 0
     bytes: int = 0
+    """The estimated memory of the buffered readings, and of the keys of `places`."""
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
+    def __post_init__(self) -> None:
+        self.bytes = sum(map(len, self.places))
+        self.bytes += sum(size_of(arrival) for held in self.held.values() for arrival in held.values())
 
-class PeriodRule(Rule):
+
+class PeriodRule(ExpressionRule):
     """Emits buffered readings as "reading" at the end of each period, and urgent ones immediately as "urgent"."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
-        assert query.every is not None
-        self._every_us, self._limit = query.every, limits.parts
+        assert isinstance(query.every, int | Months)
+        self._calendar, self._limit = Calendar(query.every, query.timezone), limits.parts
         self._latest = query.latest
         self._memory = RowMemory(query.urgent, limit=limits.parts, context=context)
         self._urgent = None if query.urgent is None else self._memory.compile(query.urgent)
@@ -62,19 +81,19 @@ class PeriodRule(Rule):
         row.next_place += 1
         row.count += 1
         row.bytes += size_of(arrival)
-        if row.count >= self._limit:
+        if row.count >= self._limit and self._latest is None:
             return self._release(row, list(row.held), at_us)
         if row.due_us == NEVER:
-            row.due_us = (at_us // self._every_us + 1) * self._every_us
+            row.due_us = self._calendar.end_us(at_us)
         return []
 
     def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
         """Drop the buffered reading that a new one supersedes: with `latest station`, the one from the same station."""
         key = key_of_values((name,))
         before = row.places.get(key)
-        if before is not None:
-            publisher, place = before
-            old = row.held[publisher].pop(place)
+        if before is None:
+            row.bytes += len(key)
+        elif old := row.held.get(before[0], {}).pop(before[1], None):
             row.count -= 1
             row.bytes -= size_of(old)
         row.places[key] = arrival.publisher, row.next_place
@@ -87,16 +106,21 @@ class PeriodRule(Rule):
         row.count -= len(released)
         row.bytes -= sum(size_of(arrival) for _, arrival in released)
         if not row.count:
-            row.due_us = NEVER
-            row.places = {}
-        elif row.places:
-            gone = {place for place, _ in released}
-            row.places = {name: one for name, one in row.places.items() if one[1] not in gone}
+            row.due_us, row.held, row.places, row.bytes = NEVER, {}, {}, 0
         return [RuleResult("reading", at_us, arrival) for _, arrival in released]
 
     def fire(self, row: PeriodRow, at_us: int) -> list[RuleResult]:
         """Flush the buffer at the end of the period."""
         return self._release(row, list(row.held), at_us)
+
+    def shed(self, row: PeriodRow, at_us: int) -> list[RuleResult]:
+        """Flush the buffer before the end of the period."""
+        if not row.count:
+            return []
+        notice = full(
+            at_us, f"{row.count} readings were delivered before the end of the period", "folding.client_bytes"
+        )
+        return [notice, *self.fire(row, at_us)]
 
     def is_empty(self, row: PeriodRow) -> bool:
         return not row.count and not self._memory.used
@@ -108,4 +132,5 @@ class PeriodRule(Rule):
         return f"{row.count} readings are held, for {seconds_text(row.due_us - now_us)} more"
 
     def size(self, row: PeriodRow) -> int:
-        return ROW_SIZE + row.bytes + 150 * len(row.places) + self._memory.size(row.memory)
+        entries = PUBLISHER_SIZE * len(row.held) + HELD_SIZE * row.count + NAME_SIZE * len(row.places)
+        return ROW_SIZE + row.bytes + entries + self._memory.size(row.memory)

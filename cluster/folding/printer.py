@@ -20,9 +20,10 @@ from cluster.folding.expression import (
     NotTrue,
     Placed,
     PresentValue,
+    Selected,
     Tested,
 )
-from cluster.folding.lexer import time_text
+from cluster.folding.spans import span_text
 from cluster.language.context import ContextName
 from cluster.language.printer import literal_text, name_text
 from cluster.language.printer import text_of as filter_text_of
@@ -67,6 +68,8 @@ def _text(node: Node) -> tuple[str, int]:
         return " and ".join(inside) or "true", _JOIN if inside else _COMPARE
     if isinstance(node, NotTrue):
         return f"({expression_text(node.operand)}) is not true", _COMPARE
+    if isinstance(node, Selected):
+        return f"{expression_text(node.operand)} where {expression_text(node.condition)}", _JOIN
     return _function(node), _FACTOR
 
 
@@ -84,7 +87,7 @@ def _function(node: Absolute | Distance | LastValue | LastTold | Aggregate | How
         condition = "" if node.condition is None else f", {expression_text(node.condition)}"
         return f"how_many({name_text(node.name)}{condition})"
     operand = [] if node.operand is None else [expression_text(node.operand)]
-    span = [] if node.span_us is None else [time_text(node.span_us)]
+    span = [] if node.span is None else [span_text(node.span)]
     return f"{node.function}({', '.join(operand + span)})"
 
 

@@ -1,12 +1,13 @@
 """`Query`, the parsed form of a rule. In a subscription's text, the rule follows the filter and the word `then`.
 
     rule   = "when" condition | "silent" time | "top" number "by" value ("asc" | "desc") | "at_most" number
-           | "every" time | "only" condition | "show" aggregate ["as" name] { "," aggregate ["as" name] }
-    option = "per" key | "within" time | "until" condition | "lasting" time | "ended_for" time | "silent" time
+           | "every" span | "only" condition | "show" aggregate ["as" name] { "," aggregate ["as" name] }
+    option = "per" key | "within" span | "until" condition | "lasting" time | "ended_for" time | "silent" time
            | "expect" "(" value { "," value } ")" | "expect" "box" "(" south "," west "," north "," east ")"
-           | "distinct" name | "latest" name | "urgent" condition | "every" time | "ordered" | "at" name ["late" time]
-           | "shared"
-    time   = number [ "ms" | "s" | "m" | "h" | "d" ]          the default unit is seconds
+           | "distinct" name | "latest" name | "urgent" condition | "every" span | "timezone" string
+           | "ordered" | "at" name ["late" time] | "shared"
+    span   = time | number ( "readings" | "months" | "years" )
+    time   = number [ "ms" | "s" | "m" | "h" | "d" | "w" ]    the default unit is seconds
 
 `query_parser.py` builds a Query from text, and `keywords.py` from Python keyword arguments.
 """
@@ -21,8 +22,8 @@ from cluster.errors import FilterError
 from cluster.folding import expression
 from cluster.folding.expression import Aggregate, ConditionNode, PresentValue, ValueNode
 from cluster.folding.keys import GridCell, Key, Per, key_of_values
-from cluster.folding.lexer import time_text
 from cluster.folding.printer import expression_text
+from cluster.folding.spans import Months, Readings, Span, fits_local_clock, length_of, span_text
 from cluster.language.printer import literal_text, name_text
 from cluster.language.tree import Scalar
 
@@ -30,11 +31,11 @@ RULES = ("when", "silent", "top", "at_most", "every", "only", "show")
 OPTIONS = {
     "when": ("until", "lasting", "ended_for", "silent", "expect", "per"),
     "silent": ("expect", "per"),
-    "top": ("by", "within", "distinct", "per"),
-    "at_most": ("within", "per"),
-    "every": ("latest", "urgent"),
+    "top": ("by", "within", "distinct", "latest", "per"),
+    "at_most": ("within", "timezone", "per"),
+    "every": ("timezone", "latest", "urgent"),
     "only": ("per",),
-    "show": ("within", "every", "per"),
+    "show": ("within", "every", "timezone", "per"),
 }
 """The options of each rule, in the order in which canonical text lists them."""
 COMMON_OPTIONS = ("ordered", "at", "late", "shared")
@@ -88,12 +89,13 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     descending: bool = False
     distinct: str | None = None
     at_most: int | None = None
-    every: int | None = None
+    every: Span | None = None
     latest: str | None = None
     urgent: ConditionNode | None = None
     only: ConditionNode | None = None
     show: tuple[Shown, ...] | None = None
-    within: int | None = None
+    within: Span | None = None
+    timezone: str | None = None
     per: Per | None = None
     ordered: bool = False
     at: str | None = None
@@ -138,6 +140,9 @@ def checked(query: Query) -> Query:
         raise FilterError(_missing("only' with last, told or an aggregate", "per"))
     if query.by is not None and expression.is_stateful(query.by):
         raise FilterError("'by' ranks a reading by itself, so it cannot use last, told, how_many or aggregates")
+    if query.distinct is not None and query.latest is not None:
+        raise FilterError("'distinct' ranks the best reading of each value and 'latest' the newest: choose one")
+    _check_spans(query)
     if query.expect is not None:
         _check_expected(query)
     if query.show is not None:
@@ -151,6 +156,20 @@ def _missing(rule: str, option: str) -> str:
     if option == "per":
         return f"'{rule}' needs 'per': a grouping key (per station), or 'per all' for a single state"
     return f"{rule!r} needs {option!r}"
+
+
+def _check_spans(query: Query) -> None:
+    period = query.within if query.rule == "at_most" else query.every
+    if isinstance(period, Readings) and query.rule != "show":
+        raise FilterError(f"the period of {query.rule!r} is a time; only 'top', 'show' and functions count readings")
+    if isinstance(query.within, Months) and period is None:
+        raise FilterError("a sliding window needs a fixed length, such as 30d, not months")
+    if query.timezone is None:
+        return
+    if period is None or isinstance(period, Readings):
+        raise FilterError("'timezone' sets where periods start, so it needs 'every' with a time")
+    if not fits_local_clock(period):
+        raise FilterError("with 'timezone', a period must divide an hour, be hours that divide a day, or be whole days")
 
 
 def _check_expected(query: Query) -> None:
@@ -173,9 +192,10 @@ def _check_shown(query: Query) -> None:
     if twice is not None:
         raise FilterError(f"'show' has two values named {twice!r}: name one with 'as'")
     if query.every is not None and query.within is not None:
-        if query.within % query.every:
+        periods, rest = divmod(length_of(query.within), length_of(query.every))
+        if rest or type(query.within) is not type(query.every):
             raise FilterError("'within' must be a multiple of 'every'")
-        if query.within // query.every > MAX_PANES:
+        if periods > MAX_PANES:
             raise FilterError(f"'within' may be {MAX_PANES} times 'every' at most", limit=MAX_PANES)
 
 
@@ -209,8 +229,10 @@ def _option_text(query: Query, name: str) -> str:
         return f"{name} {name_text(value)}"
     if name == "per":
         return f"per {value}"
-    if isinstance(value, int):
-        return f"{name} {time_text(value)}"
+    if name == "timezone":
+        return f"timezone {literal_text(value)}"
+    if isinstance(value, Span):
+        return f"{name} {span_text(value)}"
     return f"{name} {expression_text(value)}"
 
 

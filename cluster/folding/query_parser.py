@@ -21,11 +21,14 @@ from cluster.folding.query import (
     checked,
     shown_name,
 )
+from cluster.folding.spans import zone_named
 from cluster.language import tree
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 
 OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {*COMMON_OPTIONS})
 TIMES = ("lasting", "ended_for", "silent", "every", "within", "late")
+SPANS = ("every", "within")
+"""The options among TIMES that also accept a number of readings or months."""
 CONDITIONS = ("when", "until", "urgent", "only")
 COUNTS = {"top": MAX_TOP, "at_most": MAX_AT_MOST}
 NAMES = ("distinct", "latest", "at")
@@ -65,6 +68,10 @@ def parse_option(parser: ExpressionParser, name: str, fields: dict[str, Any]) ->
     """Parse the arguments of the rule or option `name`, and store them in `fields`, the arguments for Query."""
     if name in CONDITIONS:
         fields[name] = parser.condition()
+    elif name in SPANS:
+        fields[name] = parser.span(repr(name))
+    elif name == "timezone":
+        fields[name] = _timezone(parser)
     elif name in TIMES:
         fields[name] = parser.duration(repr(name))
     elif name in COUNTS:
@@ -95,6 +102,17 @@ def _count(parser: ExpressionParser, name: str, limit: int) -> int:
     if found > limit:
         raise FilterError(f"{name!r} may be {limit} at most", position=position, limit=limit)
     return found
+
+
+def _timezone(parser: ExpressionParser) -> str:
+    kind, name, position = parser.tokens[parser.at]
+    if kind != "literal" or not isinstance(name, str):
+        raise parser.error("'timezone' needs a name in quotes, such as 'Europe/Madrid'", found=True)
+    parser.accept(kind)
+    try:
+        return zone_named(name).key
+    except FilterError as error:
+        raise FilterError(error.reason, position=position) from error
 
 
 def _expected(parser: ExpressionParser) -> ExpectedKeys | ExpectedBox:

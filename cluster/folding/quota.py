@@ -1,4 +1,4 @@
-"""The `at_most` rule: passes the first N readings per key in each period. Periods are aligned to the Unix epoch."""
+"""The `at_most` rule: passes the first N readings per key in each period. `spans.py` defines the periods."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import Any
 
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
+from cluster.folding.spans import Calendar, Months
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
 
@@ -21,15 +22,15 @@ class QuotaRule(Rule):
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.at_most is not None
-        assert query.within is not None
-        self._at_most, self._within_us = query.at_most, query.within
+        assert isinstance(query.within, int | Months)
+        self._at_most, self._calendar = query.at_most, Calendar(query.within, query.timezone)
 
     def new(self, at_us: int) -> QuotaRow:
         return QuotaRow(time_us=at_us)
 
     def take(self, row: QuotaRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         if row.due_us == NEVER:
-            row.given, row.due_us = 0, (at_us // self._within_us + 1) * self._within_us
+            row.given, row.due_us = 0, self._calendar.end_us(at_us)
         if row.given == self._at_most:
             return []
         row.given += 1

@@ -1,8 +1,11 @@
 """The `show` rule: emits aggregates instead of readings, once per period (`every`) or on each reading.
 
-Periods are aligned to the Unix epoch, like Spark's windows. Each period has a *pane* of partial aggregates, and a
-report merges the panes of [end - within, end). Readings are assigned by their timestamp; a reading whose period was
-already reported counts in the oldest open period. Empty windows are not reported.
+`spans.py` defines the periods. Each period has a *pane* of partial aggregates, and a report merges the panes of
+[end - within, end). Readings are assigned by their timestamp; a reading whose period was already reported counts in the
+oldest open period. Empty windows are not reported. With `every N readings`, a period ends with its Nth reading.
+
+A counter's step between two readings belongs to the period of the later reading, so the increases of consecutive
+periods add up to the total.
 """
 
 from __future__ import annotations
@@ -11,21 +14,35 @@ from typing import Any
 
 import msgspec
 
-from cluster.folding.compiled import RowMemory
+from cluster.folding.compiled import RowMemory, accepted
 from cluster.folding.expression import Aggregate
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
-from cluster.folding.windows import NEVER, Accumulator, Tally
+from cluster.folding.rows import ROW_SIZE, Arrival, ExpressionRule, FoldLimits, FoldRow, Rule, RuleResult, seconds_text
+from cluster.folding.spans import Calendar, Months, Readings, length_of
+from cluster.folding.windows import NEVER, Accumulator, Endpoints, Number, Tally, size_of_value
 from cluster.language.context import Context
+
+BY_TIME = ("first", "last", "increase")
+"""The aggregates that depend on the order of the readings."""
+PANE_SIZE = 180
+"""Estimated memory in bytes of a pane without its aggregates."""
+
+Pane = list[Tally | Endpoints]
 
 
 class ReportRow(FoldRow, array_like=True, tag=17):
     """The per-key state of a `show` rule, which reports aggregates periodically. Periods are numbered from 1970."""
 
-    panes: dict[int, list[Tally]] = msgspec.field(default_factory=dict)
+    panes: dict[int, Pane] = msgspec.field(default_factory=dict)
     """The partial aggregates of each period."""
     reported: int = 0
     """The first period that has not been reported yet."""
+    counters: dict[int, Number] = msgspec.field(default_factory=dict)
+    """For each `increase`, by its position in the report: the counter's last value before the oldest pane."""
+    readings: int = 0
+    """With `every N readings`: the number of readings so far."""
+    text_size: int = 0
+    """The size of the longest string that `first` or `last` has stored in a pane."""
 
 
 class ReportRule(Rule):
@@ -36,8 +53,10 @@ class ReportRule(Rule):
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.show is not None
         assert query.every is not None
-        self._every_us = query.every
-        self._panes = (query.within or query.every) // query.every
+        self._length = length_of(query.every)
+        self._calendar = None if isinstance(query.every, Readings) else Calendar(query.every, query.timezone)
+        self._reports_start = query.timezone is not None or isinstance(query.every, Months)
+        self._panes = length_of(query.within or query.every) // self._length
         memory = RowMemory(limit=limits.parts, context=context)
         self._shown = [
             (
@@ -47,56 +66,93 @@ class ReportRule(Rule):
             )
             for one in query.show
         ]
+        self._pane_size = PANE_SIZE + sum(one.size for one in self._new_pane())
+        self._has_counters = any(function == "increase" for _, function, _ in self._shown)
 
     def new(self, at_us: int) -> ReportRow:
         return ReportRow(time_us=at_us, reported=0)
 
+    def _new_pane(self) -> Pane:
+        return [Endpoints() if function in BY_TIME else Tally() for _, function, _ in self._shown]
+
     def take(self, row: ReportRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the partial aggregates of its period."""
-        period = max(at_us // self._every_us, row.reported)
+        calendar = self._calendar
+        own = row.readings // self._length if calendar is None else calendar.period(at_us)
+        period = max(own, row.reported)
         pane = row.panes.get(period)
         if pane is None:
-            pane = row.panes[period] = [Tally() for _ in self._shown]
-            row.due_us = min(row.due_us, (period + 1) * self._every_us)
-        for tally, (_, function, operand) in zip(pane, self._shown, strict=True):
-            value = 1 if operand is None else operand(attributes, [])
-            if function == "count":
-                value = None if value is None else 1
-            if type(value) is int or type(value) is float:
-                tally.add(value)
-        return []
+            pane = row.panes[period] = self._new_pane()
+            if calendar is not None:
+                row.due_us = min(row.due_us, calendar.start_us(period + 1))
+        for partial, (_, function, operand) in zip(pane, self._shown, strict=True):
+            value = accepted(function, 1 if operand is None else operand(attributes, []))
+            if value is None:
+                continue
+            if isinstance(partial, Tally):
+                partial.add(value)
+            elif own == period:  # a counter's value from a reported period would look like a reset
+                partial.add(value, at_us)
+                if type(value) is str:
+                    row.text_size = max(row.text_size, size_of_value(value))
+        if calendar is not None:
+            return []
+        row.readings += 1
+        return [] if row.readings % self._length else [self._report(row, period + 1, at_us)]
 
     def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
         """Close a period, and emit the aggregates of the window that ends with it."""
-        end = at_us // self._every_us
+        assert self._calendar is not None, "a period of N readings has no timer"
+        end = self._calendar.period(at_us)
+        report = self._report(row, end, at_us)
+        if self._reports_start:
+            report.since_us = self._calendar.start_us(end - self._panes)
+        row.due_us = self._calendar.start_us(max(min(row.panes), end) + 1) if row.panes else NEVER
+        return [report]
+
+    def _report(self, row: ReportRow, end: int, at_us: int) -> RuleResult:
+        """Return the report of the window before the period `end`, and drop the panes that no later window includes."""
         row.reported = end
         begin = end - self._panes
-        joined = [Tally() for _ in self._shown]
+        joined = self._new_pane()
+        for place, value in row.counters.items():
+            joined[place] = Endpoints(first=value, last=value)
         for period in sorted(row.panes):
-            if period < begin + 1:
-                # No later window includes this pane.
-                pane = row.panes.pop(period)
-                if period < begin:
-                    continue
-            elif period < end:
-                pane = row.panes[period]
-            else:
+            if period >= end:
                 break
-            for total, tally in zip(joined, pane, strict=True):
-                total.join(tally)
-        row.due_us = max(min(row.panes) + 1, end + 1) * self._every_us if row.panes else NEVER
-        values = {name: tally.result(function) for tally, (name, function, _) in zip(joined, self._shown, strict=True)}
-        return [RuleResult("report", at_us, values=values)]
+            pane = row.panes[period] if period > begin else self._drop(row, period)
+            if period >= begin:
+                for total, partial in zip(joined, pane, strict=True):
+                    total.join(partial)  # type: ignore[arg-type]
+        values = {name: total.result(function) for total, (name, function, _) in zip(joined, self._shown, strict=True)}
+        return RuleResult("report", at_us, values=values)
+
+    def _drop(self, row: ReportRow, period: int) -> Pane:
+        """Remove and return a pane, and keep the last value of each counter."""
+        pane = row.panes.pop(period)
+        for place, (partial, (_, function, _)) in enumerate(zip(pane, self._shown, strict=True)):
+            if function == "increase" and isinstance(partial, Endpoints) and isinstance(partial.last, int | float):
+                row.counters[place] = partial.last
+        return pane
+
+    def period_end(self, at_us: int) -> int:
+        return NEVER if self._calendar is None else self._calendar.end_us(at_us)
 
     def is_empty(self, row: ReportRow) -> bool:
-        return not row.panes
+        return not row.panes and not row.counters
+
+    def retention_us(self, row: ReportRow) -> int:
+        return NEVER if self._has_counters or self._calendar is None else 0
 
     def describe(self, row: ReportRow, now_us: int) -> str:
+        if self._calendar is None:
+            return f"it is counted, and the next report comes in {self._length - row.readings % self._length} readings"
         return f"it is counted, and the next report comes in {seconds_text(row.due_us - now_us)}"
 
     def size(self, row: ReportRow) -> int:
         """Estimate the memory used by the key's state, in bytes."""
-        return ROW_SIZE + 250 * len(row.panes) * len(self._shown)
+        pane_size = self._pane_size + 2 * row.text_size * len(self._shown)
+        return ROW_SIZE + (500 if row.counters else 280) + pane_size * len(row.panes)
 
 
 class RunningReportRow(FoldRow, array_like=True, tag=18):
@@ -105,11 +161,12 @@ class RunningReportRow(FoldRow, array_like=True, tag=18):
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
-class RunningReportRule(Rule):
+class RunningReportRule(ExpressionRule):
     """Emits a "report" with the updated aggregates after each reading."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert query.show is not None
+        assert not isinstance(query.within, Months)
         nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, query.within) for one in query.show]
         self._memory = RowMemory(*nodes, limit=limits.parts, context=context)
         self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(query.show, nodes, strict=True)]

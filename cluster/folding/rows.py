@@ -6,13 +6,16 @@ change to a row's fields needs a new tag. Timers are plain fields of the row.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
 from cluster.errors import RefusedError
+from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key
 from cluster.folding.windows import NEVER
+from cluster.language.tree import Scalar
 
 
 class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -108,6 +111,11 @@ def overflow(what: str, limit: int) -> RefusedError:
     )
 
 
+def full(at_us: int, loss: str, setting: str, key: Key | None = None) -> RuleResult:
+    """Return the result that notifies the subscriber of what a rule has lost at the limit named by `setting`."""
+    return RuleResult("full", at_us, key=key, values={"reason": f"{loss}, because {setting} is reached"})
+
+
 class Rule:
     """The interface of a rule type: how a key's state (`row`) reacts to readings and timers."""
 
@@ -154,6 +162,22 @@ class Rule:
         """Return whether the key may be evicted after a long idle time."""
         return True
 
+    def retention_us(self, row: Any) -> int:
+        """Return how long after a key's last reading its state can still affect results; NEVER for no limit."""
+        return 0
+
+    def summarise(self, row: Any) -> bool:
+        """Summarise the key's long windows to save memory, and return whether its state changed."""
+        return False
+
+    def shed(self, row: Any, at_us: int) -> list[RuleResult]:
+        """Free part of a key's memory at the client's limit, if the rule can do so and continue. Return the results."""
+        return []
+
+    def retire(self, row: Any, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
+        """Remove one device from a key that combines several. Return the results, or None if the key lacks it."""
+        return None
+
     def size(self, row: Any) -> int:
         """Estimate the memory used by the key's state, in bytes."""
         raise NotImplementedError
@@ -165,3 +189,21 @@ class Rule:
     def current(self, row: Any) -> list[RuleResult]:
         """Return results that restate the key's current state, such as an active alarm."""
         return []
+
+
+class ExpressionRule(Rule):
+    """A rule whose rows have the field `memory`, with the state of functions such as `last` and `mean`."""
+
+    _memory: RowMemory
+
+    def retention_us(self, row: Any) -> int:
+        return NEVER if self._memory.is_unbounded else self._memory.longest_us
+
+    def summarise(self, row: Any) -> bool:
+        return self._memory.summarise(row.memory)
+
+    def retire(self, row: Any, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
+        """Stop counting a device in `how_many`."""
+        if len(device) == 1 and self._memory.retire(row.memory, *next(iter(device.items()))):
+            return [RuleResult("retired", at_us, values=dict(device))]
+        return None

@@ -5,9 +5,17 @@ They are serialised directly as tagged msgpack arrays.
 A sliding window is a two-stack queue. Values are pushed onto the newer stack. When the older stack is empty, the newer
 one is reversed into it, storing a running aggregate with each value. The window's aggregate then combines just two
 numbers. Nothing is ever subtracted, so floating-point sums do not drift.
+
+A window for `min`, `max` or `last` drops each value that a newer value makes irrelevant. Any window can also be
+*summarised*: it then stores one aggregate for each of BUCKETS intervals, and an interval expires with its newest value.
+A value then leaves the window up to 1/BUCKETS of the window's length late, and never early.
+
+Each accumulator's `size` estimates its memory in bytes. Tests compare the estimates with `tracemalloc`.
 """
 
 from __future__ import annotations
+
+from typing import Any
 
 import msgspec
 
@@ -16,57 +24,118 @@ from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 
 NEVER = 2**62
 """A timestamp in microseconds that is never reached. It means that no timer is set."""
+BUCKETS = 100
+"""The number of intervals in a summarised window."""
 
 Number = int | float
 
 
-class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
-    """A time-based sliding window of numbers that maintains their sum, minimum or maximum."""
+class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
+    """A sliding window that maintains the sum, minimum, maximum, first or last of its values.
+
+    In a count window, a value's "time" is its position in the series.
+    """
 
     older_times: list[int] = msgspec.field(default_factory=list)
-    older: list[Number] = msgspec.field(default_factory=list)
-    """The window's older part, oldest last. Entry i is the sum, minimum or maximum of this part's values 0 to i."""
+    older: list[Scalar] = msgspec.field(default_factory=list)
+    """The window's older part, oldest last. Entry i is the aggregate of this part's entries 0 to i."""
     newer_times: list[int] = msgspec.field(default_factory=list)
-    newer: list[Number] = msgspec.field(default_factory=list)
+    newer: list[Scalar] = msgspec.field(default_factory=list)
     """The window's recently added values, newest last: the newer stack of a two-stack queue."""
-    newer_total: Number = 0
-    """The sum, minimum or maximum of the values in `newer`, if there are any."""
+    newer_total: Scalar = 0
+    """The aggregate of the values in `newer`, if there are any."""
+    counts: tuple[list[int], list[int]] | None = None
+    """For a summarised window: the number of values in entries 0 to i, of `older` and of `newer`."""
+    text_size: int = 0
+    """The size of the longest string since the window was last empty."""
 
     def __len__(self) -> int:
-        return len(self.older) + len(self.newer)
+        """Return the number of values, which is meaningful only for a window that sums them."""
+        if self.counts is None:
+            return len(self.older) + len(self.newer)
+        return sum(counts[-1] for counts in self.counts if counts)
 
-    def add(self, function: str, time_us: int, value: Number, limit: int) -> None:
-        """Append a value. Timestamps must not decrease. Raises RefusedError if the window has `limit` values."""
-        if len(self.older) + len(self.newer) >= limit:
-            raise RefusedError(
-                f"a window of more than {limit} values: make its time shorter, or its filter narrower",
-                code="fold_window",
-                limit=limit,
-            )
-        self.newer_total = combined(function, self.newer_total, value) if self.newer else value
-        self.newer_times.append(time_us)
-        self.newer.append(value)
+    @property
+    def size(self) -> int:
+        entries = len(self.older) + len(self.newer)
+        if self.counts is None:
+            return 440 + (76 + self.text_size) * entries
+        return 660 + (116 + self.text_size) * entries
+
+    def add(self, function: str, time_us: int, value: Scalar, length: int, limit: int) -> None:
+        """Append a value to a window of `length`, and summarise the window above `limit` entries.
+
+        Timestamps must not decrease.
+        """
+        newer, times = self.newer, self.newer_times
+        self.newer_total = combined(function, self.newer_total, value) if newer else value
+        if type(value) is str:
+            self.text_size = max(self.text_size, size_of_value(value))
+        counts = None if self.counts is None else self.counts[1]
+        count = counts[-1] + 1 if counts else 1
+        while newer and function in _SUPERSEDED and combined(function, newer[-1], value) == value:
+            del newer[-1], times[-1]
+            if counts:
+                del counts[-1]
+        if counts and _bucket(times[-1], length) == _bucket(time_us, length):
+            newer[-1], times[-1], counts[-1] = combined(function, newer[-1], value), time_us, count
+            return
+        times.append(time_us)
+        newer.append(value)
+        if counts is not None:
+            counts.append(count)
+        elif len(self.older) + len(newer) > limit:
+            self.summarise(function, length)
+
+    def summarise(self, function: str, length: int) -> bool:
+        """Merge the values of each interval, now and until the window is empty. Return whether the window changed.
+
+        A window with no more entries than a summary would have stays exact.
+        """
+        if self.counts is not None or len(self.older) + len(self.newer) <= BUCKETS:
+            return False
+        older, older_times, newer, newer_times = self.older, self.older_times, self.newer, self.newer_times
+        self.older, self.older_times, self.newer, self.newer_times, self.counts = [], [], [], [], ([], [])
+        counts = self.counts[0]
+        for count, (time_us, total) in enumerate(zip(older_times, older, strict=True), 1):
+            if counts and _bucket(self.older_times[-1], length) == _bucket(time_us, length):
+                self.older[-1], counts[-1] = total, count
+            else:
+                self.older_times.append(time_us)
+                self.older.append(total)
+                counts.append(count)
+        for time_us, value in zip(newer_times, newer, strict=True):
+            self.add(function, time_us, value, length, NEVER)
+        return True
 
     def expire(self, function: str, before_us: int) -> None:
         """Evict the values whose timestamp is at or before `before_us`."""
         while True:
             if not self.older:
-                if not self.newer or self.newer_times[0] > before_us:
+                if not self.newer:
+                    self.counts, self.text_size = None, 0
+                    return
+                if self.newer_times[0] > before_us:
                     return
                 self._turn(function)
             while self.older and self.older_times[-1] <= before_us:
                 self.older_times.pop()
                 self.older.pop()
+            if self.counts is not None:
+                del self.counts[0][len(self.older) :]
             if self.older:
                 return
 
     def _turn(self, function: str) -> None:
-        total: Number | None = None
+        total: Scalar | None = None
         for value in reversed(self.newer):
             total = value if total is None else combined(function, value, total)
             self.older.append(total)
         self.older_times = self.newer_times[::-1]
         self.newer_times, self.newer, self.newer_total = [], [], 0
+        if self.counts is not None:
+            *earlier, count = 0, *self.counts[1]
+            self.counts = [count - before for before in reversed(earlier)], []
 
     @property
     def oldest_us(self) -> int:
@@ -75,20 +144,48 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1):
             return self.older_times[-1]
         return self.newer_times[0] if self.newer else NEVER
 
-    def total(self, function: str) -> Number | None:
-        """Return the window's sum, minimum or maximum, or None if it is empty."""
+    @property
+    def next_position(self) -> int:
+        """The position of the next value in a count window."""
+        if self.newer:
+            return self.newer_times[-1] + 1
+        return self.older_times[0] + 1 if self.older else 0
+
+    def total(self, function: str) -> Any:
+        """Return the window's aggregate, or None if the window is empty."""
         if not self.older:
             return self.newer_total if self.newer else None
         return combined(function, self.older[-1], self.newer_total) if self.newer else self.older[-1]
 
+    def result(self, function: str) -> Any:
+        """Return the value of a rule function. For an empty window, that is 0 for a count or a sum, else None."""
+        if function == "count":
+            return len(self)
+        total = self.total(function)
+        if function == "mean":
+            return None if total is None else total / len(self)
+        return total or 0 if function == "sum" else total
 
-class Tally(msgspec.Struct, array_like=True, tag=2):
+
+_SUPERSEDED = frozenset(("min", "max", "last"))
+"""The functions for which a new value can make older values irrelevant."""
+
+
+def _bucket(time_us: int, length: int) -> int:
+    return time_us * BUCKETS // length
+
+
+class Tally(msgspec.Struct, array_like=True, tag=2, gc=False):
     """The running count, sum, minimum and maximum of a series of numbers."""
 
     count: int = 0
     sum: Number = 0
     lowest: Number | None = None
     highest: Number | None = None
+
+    @property
+    def size(self) -> int:
+        return 150
 
     def add(self, value: Number) -> None:
         self.count += 1
@@ -117,42 +214,162 @@ class Tally(msgspec.Struct, array_like=True, tag=2):
         return self.lowest if function == "min" else self.highest
 
 
-class NewestValue(msgspec.Struct, array_like=True, tag=3):
+class NewestValue(msgspec.Struct, array_like=True, tag=3, gc=False):
     """An attribute's latest value, for the rule function `last`, and its value at the last result, for `told`."""
 
     newest: Scalar | None = None
     told: Scalar | None = None
 
+    @property
+    def size(self) -> int:
+        return 48 + size_of_value(self.newest) + size_of_value(self.told)
 
-class Members(msgspec.Struct, array_like=True, tag=4):
+
+class Members(msgspec.Struct, array_like=True, tag=4, gc=False):
     """The state of the rule function `how_many`: which sensors' latest readings satisfy its condition, and how many."""
 
     satisfied: dict[Scalar, bool] = msgspec.field(default_factory=dict)
     count: int = 0
+    names_size: int = 0
+
+    def __post_init__(self) -> None:
+        self.names_size = sum(map(size_of_value, self.satisfied))
+
+    @property
+    def size(self) -> int:
+        return 300 + 48 * len(self.satisfied) + self.names_size
 
     def set(self, name: Scalar, satisfied: bool | None, limit: int) -> None:
-        """Record a sensor's latest result. An unknown result (None) keeps the previous one, or False for a new
-        sensor.
+        """Record a sensor's latest result. An unknown result (None) keeps the previous one, or False for a new sensor.
+
+        Raises:
+            RefusedError: The sensor is new, and `limit` sensors are known already.
         """
         before = self.satisfied.get(name)
-        if before is None and len(self.satisfied) >= limit:
-            raise RefusedError(f"how_many counts {limit} at most", code="fold_window", limit=limit)
+        if before is None:
+            if len(self.satisfied) >= limit:
+                raise RefusedError(f"how_many counts {limit} at most", code="fold_window", limit=limit)
+            self.names_size += size_of_value(name)
         after = bool(before) if satisfied is None else satisfied
         if after is not before:
             self.satisfied[name] = after
             self.count += after - bool(before)
 
+    def remove(self, name: Scalar) -> bool:
+        """Stop counting a sensor, and return whether it was known."""
+        if name not in self.satisfied:
+            return False
+        self.count -= self.satisfied.pop(name)
+        self.names_size -= size_of_value(name)
+        return True
 
-Accumulator = SlidingWindow | Tally | NewestValue | Members
+
+class PreviousValue(msgspec.Struct, array_like=True, tag=5, gc=False):
+    """The state of the rule function `previous`.
+
+    The predecessor of a number is the number before it, so that a text such as "unavailable" cannot hide a step.
+    """
+
+    previous: Scalar | None = None
+    newest: Scalar | None = None
+    newest_number: Number | None = None
+
+    @property
+    def size(self) -> int:
+        return 80 + size_of_value(self.previous) + size_of_value(self.newest)
+
+    def add(self, value: Scalar) -> None:
+        self.previous = self.newest
+        if type(value) is int or type(value) is float:
+            self.previous, self.newest_number = self.newest_number, value
+        self.newest = value
 
 
-def combined(function: str, one: Number, other: Number) -> Number:
-    """Return the sum, minimum or maximum of two numbers. An integer sum beyond 64 bits becomes a float."""
+class Increase(msgspec.Struct, array_like=True, tag=6, gc=False):
+    """The state of the rule function `increase`: a counter's latest value, and its steps from reading to reading."""
+
+    steps: SlidingWindow | Tally
+    newest: Number | None = None
+
+    @property
+    def size(self) -> int:
+        return 72 + self.steps.size
+
+    def step_to(self, value: Number) -> Any:
+        """Record the counter's new value, and return its increase since the previous value."""
+        before, self.newest = self.newest, value
+        return counter_step(before, value)
+
+
+class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
+    """The first and last value of a series by timestamp and, for a counter, the increase from the first to the last.
+
+    Values may be added in any order. A value between the first and the last is ignored, which changes the increase only
+    if the counter was reset next to that value.
+    """
+
+    first_us: int = 0
+    first: Scalar | None = None
+    last_us: int = 0
+    last: Scalar | None = None
+    increase: Number = 0
+
+    @property
+    def size(self) -> int:
+        return 160 + size_of_value(self.first) + size_of_value(self.last)
+
+    def add(self, value: Scalar, at_us: int) -> None:
+        if self.last is None or at_us >= self.last_us:
+            self.join(Endpoints(at_us, value, at_us, value))
+        elif at_us < self.first_us:
+            self.increase = combined("sum", counter_step(value, self.first), self.increase)
+            self.first_us, self.first = at_us, value
+
+    def join(self, later: Endpoints) -> None:
+        """Append a later series."""
+        if later.first is None:
+            return
+        if self.first is None:
+            self.first_us, self.first = later.first_us, later.first
+        step = combined("sum", counter_step(self.last, later.first), later.increase)
+        self.increase = combined("sum", self.increase, step)
+        self.last_us, self.last = later.last_us, later.last
+
+    def result(self, function: str) -> Scalar | None:
+        if function == "increase":
+            return self.increase
+        return self.first if function == "first" else self.last
+
+
+Accumulator = SlidingWindow | Tally | NewestValue | Members | PreviousValue | Increase
+
+
+def size_of_value(value: Scalar | None) -> int:
+    """Estimate the memory of an attribute's value in bytes."""
+    return value.__sizeof__() + 8 if type(value) is str else 32
+
+
+def counter_step(before: Any, after: Any) -> Any:
+    """Return how much a counter has counted between two values. A decrease means that the counter restarted at 0."""
+    if type(before) not in (int, float) or type(after) not in (int, float):
+        return 0
+    return combined("sum", after, -before) if after >= before else max(after, 0)
+
+
+def combined(function: str, older: Any, newer: Any) -> Any:
+    """Return the minimum, maximum, first or last of two values, and for any other function their sum.
+
+    An integer sum beyond 64 bits becomes a float.
+    """
     if function == "min":
-        return min(one, other)
+        return min(older, newer)
     if function == "max":
-        return max(one, other)
-    total = one + other
+        return max(older, newer)
+    if function == "first":
+        return older
+    if function == "last":
+        return newer
+    total = older + newer
     if type(total) is int and not INTEGER_LOWEST <= total <= INTEGER_HIGHEST:
         return float(total)
     return total

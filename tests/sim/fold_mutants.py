@@ -71,7 +71,7 @@ def nothing_becomes_due(replace: Replace) -> None:
 @mutant("what has left the window still competes for the first places", seeds=20, scenario="folds")
 def expired_candidates_stay(replace: Replace) -> None:
     def fire(self: TopRule, row: Any, at_us: int) -> list[Any]:
-        row.due_us = at_us + self._within_us
+        row.due_us = at_us + self._within
         return []
 
     replace(TopRule, "fire", fire)
@@ -79,7 +79,8 @@ def expired_candidates_stay(replace: Replace) -> None:
 
 @mutant("a candidate goes when one newer reading outranks it", seeds=20, scenario="folds")
 def outranked_by_one_goes(replace: Replace) -> None:
-    replace(TopRule, "_remains", lambda *_: False)
+    replace(TopRule, "_replaces", lambda *_: True)
+    replace(TopRule, "_prune", lambda self, row: row.rebuild(list(row.candidates.values())[-1:]))
 
 
 @mutant("a condition takes a reading before what was due by its time", seeds=20, scenario="folds")

@@ -80,7 +80,6 @@ def test_a_condition_that_does_not_hold_takes_no_room() -> None:
     "rule",
     [
         "top 30 by x desc within 1h",
-        "when sum(x, 1h) > 1000 per all",
         "when how_many(x) > 1000 per all",
     ],
 )
@@ -172,7 +171,8 @@ def test_few_candidates_are_kept() -> None:
         attributes = {"x": rng.random()}
         fold.take(arrival_of(number, number, attributes), attributes, number * SECOND)
     (row,) = fold.rows.values()
-    assert len(row.candidates) < 90  # type: ignore[union-attr]
+    assert row.pruned_to < 90  # type: ignore[union-attr]
+    assert len(row.candidates) < 2 * 90  # type: ignore[union-attr]
 
 
 def test_a_state_of_another_query_is_refused() -> None:

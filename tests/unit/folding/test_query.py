@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import inspect
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -97,6 +98,19 @@ def test_text_and_back(text: str, canonical: str) -> None:
         ("when a > 1 expect ('a') per b", 0, "needs 'silent'"),
         ("every 10s late 1m", 0, "needs 'at'"),
         ("silent 1m per cell(lat, lon, 0)", 14, "1 to 1000000 metres"),
+        ("show sum(a) every 1d timezone 'Europe/Madird'", 30, "unknown time zone 'Europe/Madird'"),
+        ("show sum(a) every 1d timezone '../etc'", 30, "unknown time zone"),
+        ("show sum(a) every 1d timezone 'Europe'", 30, "unknown time zone"),
+        ("show sum(a) every 1d timezone UTC", 30, "a name in quotes"),
+        ("show sum(a) every 5h timezone 'UTC'", 0, "hours that divide a day"),
+        ("show sum(a) within 1d timezone 'UTC'", 0, "needs 'every'"),
+        ("show sum(a) within 1 month", 0, "a fixed length"),
+        ("show sum(a) within 10 readings every 5s", 0, "a multiple"),
+        ("show sum(a) every 0 readings", 18, "a whole number of readings"),
+        ("when sum(a, 2 months) > 1 per x", 12, "a fixed length"),
+        ("at_most 1 within 10 readings", 0, "is a time"),
+        ("top 1 by a asc within 1h latest k distinct k", 0, "choose one"),
+        ("when last(a where last(b) > 1) > 1 per x", 10, "cannot be nested"),
         ("silent 1m per grid(lat, lon, 0)", 14, "not 'grid'()"),
     ],
 )
@@ -125,6 +139,37 @@ def test_limits(text: str, limit: int) -> None:
     with pytest.raises(FilterError) as caught:
         parse_query(text)
     assert caught.value.limit == limit
+
+
+@pytest.mark.parametrize(
+    ("text", "given"),
+    [
+        ("only a - previous(a) > 5 per k", {"only": "a-previous(a) > 5", "per": "k"}),
+        ('only last(a where k == "x", 5m) > 1 per all', {"only": "last(a WHERE k = 'x', 300) > 1", "per": "all"}),
+        ("only count(1 reading) > 0 per k", {"only": "count(1 readings) > 0", "per": "k"}),
+        ("top 2 by a asc within 9 readings latest k", {"top": 2, "by": "a asc", "within": "9 readings", "latest": "k"}),
+        ('every 7d timezone "UTC"', {"every": "1w", "timezone": ZoneInfo("UTC")}),
+        (
+            'show first(a), last(a), increase(a) within 12 months every 1 month timezone "Asia/Tokyo"',
+            {"show": "first(a),last(a),increase(a)", "within": "1 year", "every": "1 month", "timezone": "Asia/Tokyo"},
+        ),
+    ],
+)
+def test_windows_and_periods_have_one_canonical_text(text, given) -> None:
+    assert query_of(**given).text == text
+    assert query_of(**given) == parse_query(text)
+
+
+@pytest.mark.parametrize(
+    "word", ["previous", "first", "increase", "where", "readings", "month", "years", "timezone", "lifetime", "latest"]
+)
+def test_an_attribute_can_have_the_name_of_a_function_or_an_option(word) -> None:
+    for text in (
+        f"when {word} > 10 and last({word}) < mean({word} + 1, 10s) + count({word}) per {word}, k at {word}",
+        f"show sum({word}) as {word} every 10s per {word}",
+        f"top 3 by {word} desc within 10s distinct {word}",
+    ):
+        assert parse_query(text).text == text
 
 
 def test_keywords_take_what_people_have() -> None:
