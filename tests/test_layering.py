@@ -81,6 +81,7 @@ ALLOWED = {
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",
     ("cluster.timestamps", "datetime"): "it parses the timestamps that it is given",
+    ("cluster.folding.spans", "datetime"): "the local calendar of a time that it is given",
     ("cluster.users.document", "pathlib"): "read_users reads a file, for those who act",
     ("cluster.users.secrets", "datetime"): "the end of a secret, a moment that the file gives",
     ("cluster.index.generate", "os"): "numba reads from the environment for which processor it compiles",

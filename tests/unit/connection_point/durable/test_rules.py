@@ -127,18 +127,18 @@ async def test_a_state_that_another_release_has_spoilt_is_restarted(written) -> 
 
 @conversation
 async def test_each_later_program_learns_that_a_rule_has_ended() -> None:
-    rule = "n > 0 then when mean(n, 1h) > 100 per all"
+    rule = "n > 0 then when how_many(n) > 100 per all"
     async with LocalCluster(config=SOON) as local, local.connect("p", **QUICK) as publisher:
         async with durable(local) as client:
             await client.subscribe(rule)
-        await publish(publisher, *[1] * 21)
+        await publish(publisher, *range(1, 22))
         async with durable(local) as client:
             await until(lambda: bool(client._protocol.delivery.failures))
         crash(local, HOME)
         await publish(publisher, 1)
         async with durable(local) as client:
             await until(lambda: bool(client._protocol.delivery.failures))
-            with pytest.raises(RefusedError, match="more than 20 values"):
+            with pytest.raises(RefusedError, match="counts 20 at most"):
                 await anext(await client.subscribe(rule))
             await until(lambda: not gauge(local, "folds"))
 
