@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 import shutil
 import subprocess
-from collections.abc import AsyncIterator
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from bench.common.process import free_ports
+from bench.common.process import free_ports, process_tree
 
 START_S = 60.0
+HEARTBEAT_S = 0.35
+"""Kittiwake's status shows a process's counters within this time."""
 ACTIVEMQ = Path("/usr/share/activemq")
+THIS_CHECKOUT = Path(__file__).resolve().parents[2]
 
 
 class RunningBroker(NamedTuple):
@@ -22,6 +28,10 @@ class RunningBroker(NamedTuple):
 
     port: int
     pids: list[int]
+    all_pids: list[int]
+    """Every process of the broker. For Kittiwake, these include the coordinator, the launcher and Ray's processes."""
+    batches: Callable[[], Awaitable[int]] | None = None
+    """Returns how many batches of publications Kittiwake has matched so far; None for other brokers."""
 
 
 def command_of(name: str, port: int = 0) -> list[str] | None:
@@ -53,7 +63,7 @@ async def other_broker(name: str, directory: str) -> AsyncIterator[RunningBroker
                     if process.poll() is not None:
                         raise RuntimeError(f"{' '.join(command)} has ended with status {process.returncode}")
                     await asyncio.sleep(0.05)
-            yield RunningBroker(port, [process.pid])
+            yield RunningBroker(port, [process.pid], [process.pid])
         finally:
             process.kill()
 
@@ -68,20 +78,32 @@ async def _is_open(port: int) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def own_broker(directory: str, gather_ms: int) -> AsyncIterator[RunningBroker]:
-    """Run Kittiwake with one process per layer, and yield its MQTT port and pids."""
-    from actors.launch import launch
+async def own_broker(directory: str, gather_ms: int, checkout: Path = THIS_CHECKOUT) -> AsyncIterator[RunningBroker]:
+    """Run a checkout's Kittiwake with one process per layer and no stored data. Raises RuntimeError if it exits."""
     from bench.common.load import PATIENT
-    from cluster.config import ClientPort, Config, Flow, MqttSettings
 
-    config = Config(
-        name="devices",
-        data_directory=directory,
-        client_port=ClientPort(port=0),
-        mqtt=MqttSettings(port=0),
-        flow=Flow(gather_ms=gather_ms),
-        timing=PATIENT,
-    )
-    async with launch(config) as broker:
-        members = sorted((await broker.status())["members"], key=lambda row: row["layer"] != "connection_point")
-        yield RunningBroker(int(broker.mqtt_addresses[0].rpartition(":")[2]), [row["pid"] for row in members])
+    script = Path(__file__).with_name("checkout_broker.py")
+    settings = tempfile.mkdtemp(dir=directory), str(gather_ms), str(PATIENT.role_lost_ms)
+    with subprocess.Popen(
+        [sys.executable, "-P", script, *settings],
+        cwd=checkout,
+        env=os.environ | {"PYTHONPATH": str(checkout.resolve())},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as process:
+
+        async def members() -> list[dict[str, Any]]:
+            assert process.stdout is not None
+            if not (line := await asyncio.to_thread(process.stdout.readline)):
+                raise RuntimeError(f"the broker of {checkout} has ended with status {process.wait()}")
+            return sorted(json.loads(line)["members"], key=lambda row: row["layer"] != "connection_point")
+
+        async def batches() -> int:
+            assert process.stdin is not None
+            await asyncio.sleep(HEARTBEAT_S)
+            os.write(process.stdin.fileno(), b"\n")
+            return sum(row["counters"]["batches"] for row in await members() if row["layer"] == "access_point")
+
+        rows = await members()
+        port, pids = int(rows[0]["mqtt_address"].rpartition(":")[2]), [row["pid"] for row in rows]
+        yield RunningBroker(port, pids, sorted({*pids, *process_tree(process.pid)}), batches)

@@ -38,6 +38,15 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
 
 
+def process_tree(root: int) -> list[int]:
+    """Return a process and all its descendants."""
+    parents = {int(path.name): _stat(int(path.name))[1:2] for path in Path("/proc").glob("[0-9]*")}
+    tree = [root]
+    for parent in tree:
+        tree += [pid for pid, own in parents.items() if own == [str(parent)]]
+    return tree
+
+
 def busy_s() -> float:
     """Return the total busy time of all CPUs since boot."""
     user, nice, system, _, _, interrupts, soft = Path("/proc/stat").read_text().splitlines()[0].split()[1:8]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 TOPIC = "devices"
-CONNECT, CONNACK, PUBLISH, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x82, 0x90
+CONNECT, CONNACK, PUBLISH, PUBACK, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x40, 0x82, 0x90
 
 
 class DeviceClient(asyncio.Protocol, ABC):
@@ -22,6 +22,9 @@ class DeviceClient(asyncio.Protocol, ABC):
         self.name = name
         self.qos = qos
         self.transport: Any = None
+        self.unacknowledged = 0
+        """The number of publications that await an acknowledgement. Only `PersistentClient` counts them."""
+        self.on_acknowledged: Callable[[], None] | None = None
         self._take = take
         self._answered = asyncio.Event()
         self._rest = b""
@@ -103,6 +106,42 @@ class KittiwakeClient(MosquittoClient):
     """An MQTT 3.1.1 client that puts its content filter in a `where/` topic prefix."""
 
     FILTERS = True
+
+
+class PersistentClient(DeviceClient):
+    """MQTT 3.1.1 with a persistent session, which publishes and subscribes with QoS 1."""
+
+    def login(self) -> bytes:
+        self._topic, self._packet_id = _text(f"{TOPIC}/{self.name}"), 0
+        return _packet(CONNECT, _text("MQTT") + bytes([4, 0, 0, 0]) + _text(self.name))
+
+    def subscription(self, condition: str) -> bytes:
+        return _packet(SUBSCRIBE, b"\0\1" + _text(f"{TOPIC}/#") + b"\1")
+
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        self.unacknowledged += 1
+        self._packet_id = self._packet_id % 65_535 + 1
+        return _packet(PUBLISH | 2, self._topic + self._packet_id.to_bytes(2) + payload)
+
+    def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
+        """Parse packets of up to 127 bytes, and acknowledge each PUBLISH. A PUBLISH without QoS 1 is not reported."""
+        payloads, replies = [], []
+        at = 0
+        while at + 2 <= len(data) and (end := at + 2 + data[at + 1]) <= len(data):
+            if data[at] == PUBLISH | 2:
+                begin = at + 6 + data[at + 3]
+                replies.append(_packet(PUBACK, data[begin - 2 : begin]))
+                payloads.append(data[begin:end])
+            elif data[at] == PUBACK:
+                self.unacknowledged -= 1
+                if self.on_acknowledged is not None:
+                    self.on_acknowledged()
+            elif (data[at], data[end - 1]) in ((CONNACK, 0), (SUBACK, 1)):
+                self._answered.set()
+            at = end
+        if replies:
+            self.transport.write(b"".join(replies))
+        return payloads, data[at:]
 
 
 class NatsClient(DeviceClient):

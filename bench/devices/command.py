@@ -2,12 +2,15 @@
 
     uv run python -m bench.devices --clients 10000 --rates 5000 10000 15000 20000   # find the highest rate
     uv run python -m bench.devices --filters 100 --beside mosquitto nats activemq   # content filters
+    uv run python -m bench.devices --table --baseline ../older-checkout             # the scenarios of `table.py`
 
 One client subscribes to all readings with QoS 0. With `--filters N`, N clients each subscribe to a range of values.
 Kittiwake and ActiveMQ filter in the broker. With Mosquitto and NATS, the subscribers filter, all in one Python process.
 Each installed broker is warmed up and then measured at increasing rates until it falls behind.
 
-    cpu_us          CPU time per publication of the broker, its connection process and the subscribers
+    cpu_us          CPU time per publication of the broker, its connection process and the subscribers;
+                    "broker" is the four layers, and "all" adds the coordinator, the launcher and Ray's processes
+    batch           the mean number of publications that Kittiwake handled together
     delay_ms        latency from the scheduled send time; devices send up to 2 ms late
     missing, wrong  lost readings; duplicated or misrouted readings
     highest_rate    the highest rate with no loss and a p99 latency below 20 ms
@@ -23,42 +26,24 @@ import asyncio
 import contextlib
 import sys
 import tempfile
-from typing import Any
+from pathlib import Path
 
 from actors.listener.open_files import allow_open_files
 from bench.common.brokers import RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show
-from bench.common.process import cpu_s, rss_mb
+from bench.common.process import rss_mb
 from bench.common.workers import Workers
 from bench.devices.clients import ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
 from bench.devices.load import devices, subscribers
+from bench.devices.measuring import BrokerResults, at_rate
+from bench.devices.table import SCENARIOS, run_table
 from cluster.config import Flow
 
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
 GOAL_MS = 20
 BEHIND_MS = 200
 """A broker whose median latency exceeds this is not tested at higher rates."""
-
-BrokerResults = dict[str, Any]
-
-
-async def _at_rate(workers: Workers, broker: RunningBroker, rate: int, seconds: float) -> BrokerResults:
-    groups = {"broker": broker.pids, "connections": broker.pids[:1], "subscribers": [workers.pids["subscribers"]]}
-    total = max(round(rate * seconds), 1)
-    before = {name: sum(map(cpu_s, pids)) for name, pids in groups.items()}
-    workers.send("devices", (rate, total))
-    await workers.receive("devices", seconds + 300)
-    workers.send("subscribers", total)
-    delays, wrong = await workers.receive("subscribers")
-    used = {name: sum(map(cpu_s, pids)) - before[name] for name, pids in groups.items()}
-    return {
-        "publications": total,
-        "missing": max(total - len(delays), 0),
-        "wrong": wrong,
-        "cpu_us": {name: round(used_s / total * 1e6, 1) for name, used_s in used.items()},
-        "delay_ms": {f"p{part}": round(1e3 * delays[len(delays) * part // 100], 1) for part in (50, 99) if delays},
-    }
 
 
 async def load(broker: RunningBroker, kind: type[DeviceClient], options: argparse.Namespace) -> BrokerResults:
@@ -71,10 +56,10 @@ async def load(broker: RunningBroker, kind: type[DeviceClient], options: argpars
         before_mb = rss_mb(broker.pids[0])
         workers.start("devices", devices, kind, broker.port, options.clients, options.qos)
         await workers.receive("devices")
-        await _at_rate(workers, broker, options.rates[0], options.warm_up or options.seconds / 2)
+        await at_rate(workers, broker, options.rates[0], options.warm_up or options.seconds / 2)
         grown_mb = rss_mb(broker.pids[0]) - before_mb
         for rate in options.rates:
-            found = rates[rate] = await _at_rate(workers, broker, rate, options.seconds)
+            found = rates[rate] = await at_rate(workers, broker, rate, options.seconds)
             if found["missing"] or found["delay_ms"]["p50"] > BEHIND_MS:
                 break
         workers.send("devices", None)
@@ -97,6 +82,9 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
             continue
         async with other_broker(name, directory) as broker:
             found[name] = await load(broker, OTHERS[name], options)
+    if options.baseline:
+        async with own_broker(directory, options.gather_ms, options.baseline) as broker:
+            found["baseline"] = await load(broker, KittiwakeClient, options)
     async with own_broker(directory, options.gather_ms) as broker:
         found["kittiwake"] = await load(broker, KittiwakeClient, options)
     for rate, own in found["kittiwake"]["rates"].items():
@@ -118,17 +106,25 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
         "--beside", nargs="*", choices=list(OTHERS), default=["mosquitto"], help="brokers to compare with"
     )
     parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
+    parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
+    parser.add_argument(
+        "--table", nargs="*", choices=list(SCENARIOS), help="run these fixed scenarios instead (default: all of them)"
+    )
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     options.rates = sorted(options.rates or [options.clients])
     if min(options.clients, options.seconds, options.rates[0]) <= 0 or min(options.filters, options.warm_up) < 0:
         raise SystemExit("bench.devices: every number must be positive")
+    if options.baseline and not (options.baseline / "actors").is_dir():
+        raise SystemExit(f"bench.devices: {options.baseline} is not a checkout of Kittiwake")
     return options
 
 
 def main(arguments: list[str] | None = None) -> int:
     options = _options(arguments)
     allow_open_files()
+    if options.table is not None:
+        return run_table(options)
     with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory, contextlib.redirect_stdout(sys.stderr):
         brokers = asyncio.run(measure(options, directory))
     results = {name: getattr(options, name) for name in ("clients", "seconds", "qos", "filters")}

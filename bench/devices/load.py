@@ -1,4 +1,7 @@
-"""The device and subscriber processes of `bench.devices`. Each exits when it receives None on its pipe."""
+"""The device and subscriber processes of `bench.devices`.
+
+Each process sends None on its pipe once it is connected, and exits when it receives None.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +38,18 @@ class DeviceReading(msgspec.Struct, gc=False):
 _decode = msgspec.json.Decoder(DeviceReading).decode
 
 
+def reading(due_s: float, no2: int) -> bytes:
+    return b'{"due": %.6f, "no2": %d, "temperature": 21.5}' % (due_s, no2)
+
+
+async def connect_all(clients: list[DeviceClient], port: int) -> None:
+    for begin in range(0, len(clients), CONNECTING):
+        await asyncio.gather(*(client.connect(port) for client in clients[begin : begin + CONNECTING]))
+
+
 async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
     clients = [kind(f"device-{number}", qos) for number in range(count)]
-    for begin in range(0, count, CONNECTING):
-        await asyncio.gather(*(client.connect(port) for client in clients[begin : begin + CONNECTING]))
+    await connect_all(clients, port)
     gc.disable()
     pipe.send(None)
     while (order := await asyncio.to_thread(pipe.recv)) is not None:
@@ -48,15 +59,17 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pi
             due = min((time.monotonic() - begun_s) * rate, total)
             while sent < due:
                 client, no2 = clients[sent % count], sent * STRIDE % VALUES
-                payload = b'{"due": %.6f, "no2": %d, "temperature": 21.5}' % (begun_s + sent / rate, no2)
-                client.transport.write(client.publication(payload, no2))
+                client.transport.write(client.publication(reading(begun_s + sent / rate, no2), no2))
                 sent += 1
             await asyncio.sleep(TURN_S)
-        pipe.send(None)
+        deadline = time.monotonic() + LAST_S
+        while (left := sum(client.unacknowledged for client in clients)) and time.monotonic() < deadline:
+            await asyncio.sleep(0.01)
+        pipe.send(left)
 
 
 def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
-    """Run the device process. It sends None once connected, and again after executing each (rate, count) command."""
+    """Run the device process. It answers each (rate, count) command with the number of missing acknowledgements."""
     run(_devices(kind, port, count, qos, pipe))
 
 
