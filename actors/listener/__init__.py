@@ -9,5 +9,6 @@ tls_socket         TLS for one connection
 handshakes         the thread that runs TLS handshakes
 certificate_files  loads and reloads the server certificate
 gathering          batches small messages from many clients
+polling            reads the sockets of mostly idle devices once per batch
 open_files         raises the open-file limit
 """

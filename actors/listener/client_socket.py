@@ -72,6 +72,10 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
         names += [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]
         return str(names[0]) if names else ""
 
+    def pollable_descriptor(self) -> int | None:
+        """Return the socket's file descriptor if its bytes may be read directly, without this class. Otherwise None."""
+        return None
+
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         transport.set_write_buffer_limits(high=UNREAD_BYTES)

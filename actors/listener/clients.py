@@ -99,6 +99,7 @@ class Clients:
             acceptor.close()
         if self._handshakes is not None:
             self._handshakes.close()
+        self.gathering.close()
         for client in list(self.sockets.values()):
             client.close()
 
@@ -115,33 +116,34 @@ class Clients:
         """Write the buffered bytes, with one write per client."""
         if self._out:
             out, self._out = self._out, {}
-            for connection, data in out.items():
-                self._write(connection, data)
-
-    def _write(self, connection: int, data: list[bytes]) -> None:
-        client = self.sockets.get(connection)
-        if client is not None and data:
-            client.write(data)
+            for client, data in zip(map(self.sockets.get, out), out.values(), strict=True):
+                if client is not None:
+                    client.write(data)
 
     def end(self, connection: int) -> None:
         """Flush a client's buffered bytes and close its connection."""
-        self._write(connection, self._out.pop(connection, []))
-        client = self.sockets.get(connection)
+        client, data = self.sockets.get(connection), self._out.pop(connection, None)
         if client is not None:
+            if data:
+                client.write(data)
+            self.gathering.release(connection)
             client.close()
 
     def pause(self, connection: int) -> None:
         if connection in self.sockets:
+            self.gathering.release(connection)
             self.sockets[connection].pause()
 
     def resume(self, connection: int) -> None:
         if connection in self.sockets:
+            self.gathering.release(connection)
             self.sockets[connection].resume()
 
     # Callbacks from the sockets ----------------------------------------------------------------------------------
 
     def connected(self, client: ClientSocket) -> None:
         """Assign a number to a new connection and report it to the state machine."""
+        self.gathering.pass_on_ended()
         if self._closed:
             self._dispatch(ClientClosed(self._closed.popleft()))
         client.number = self._next_number
@@ -154,7 +156,8 @@ class Clients:
 
     def received(self, client: ClientSocket, data: bytes) -> None:
         # The NamedTuple constructor takes twice as long as tuple.__new__.
-        self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000)))
+        if self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000))):
+            self.gathering.poll_socket(client)
 
     def full(self, client: ClientSocket, full: bool) -> None:
         # This is called during a write, so defer the event until the current instructions are done.

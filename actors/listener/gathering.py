@@ -6,6 +6,8 @@ fifty. Devices send one reading at a time, so without this delay almost every re
 A read is *sporadic* if it is small and its client was idle before it. Only sporadic reads are delayed, and only while
 their rate is high. No latency is added in a quiet cluster, for a high-volume client, or for a client that sends its
 next message as soon as it gets a reply.
+
+The sockets of clients with sporadic reads are read only once per batch, where possible (`polling.py`).
 """
 
 from __future__ import annotations
@@ -14,6 +16,8 @@ import asyncio
 from collections.abc import Callable
 from itertools import accumulate, islice
 
+from actors.listener import polling
+from actors.listener.client_socket import ClientSocket
 from cluster.messages import ClientBytes, ClientReads, Event
 
 SMALL_BYTES = 2048
@@ -45,9 +49,12 @@ class Gathering:
         self._timer: asyncio.Handle | None = None
         self._count = self._counted_from_us = 0
         self._is_busy = self._is_due = False
+        self._polled: polling.PolledSockets | None = None
+        self._round_ms = 0.0
+        """How long the current batch collects reads. It is below `wait_ms` if polling finds too many reads."""
 
-    def take(self, read: ClientBytes) -> None:
-        """Pass a client's bytes to the state machine immediately, or keep them for the next batch."""
+    def take(self, read: ClientBytes) -> bool:
+        """Pass a client's bytes to the state machine now, or keep them for the next batch and return True."""
         connection, data, now_us = read
         silent_us = now_us - self._heard_us.get(connection, now_us)
         self._heard_us[connection] = now_us
@@ -56,17 +63,40 @@ class Gathering:
             if len(self._waiting) > TURN_READS and len(earlier.data) + len(data) <= SMALL_BYTES:
                 # The state machine is overloaded. Merge the reads, because dispatching them singly costs more.
                 self._waiting[connection] = ClientBytes(connection, earlier.data + data, now_us)
-                return
+                return True
             self._dispatch(self._waiting.pop(connection))
         if silent_us < SILENT_US or len(data) > SMALL_BYTES or not self.wait_ms or not self._count_sporadic(now_us):
             self._dispatch(read)
-            return
+            return False
         self._waiting[connection] = read
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(self.wait_ms / 1000, self._dispatch_batch)
-        elif len(self._waiting) >= min(READS_PER_MS * self.wait_ms, TURN_READS) and not self._is_due:
+            self._start_round(self.wait_ms)
+        elif not self._is_due and len(self._waiting) >= min(READS_PER_MS * self.wait_ms, TURN_READS):
             self._timer.cancel()
             self._dispatch_soon()
+        return True
+
+    def poll_socket(self, client: ClientSocket) -> None:
+        """Read this socket once per batch from now on, if it supports that. `take` has just kept one of its reads."""
+        descriptor = client.pollable_descriptor()
+        if descriptor is None or not polling.IS_AVAILABLE:
+            return
+        if self._polled is None:
+            try:
+                self._polled = polling.PolledSockets(self.take, SMALL_BYTES + 1, TURN_READS)
+            except OSError:  # no file descriptor is free, so the event loop keeps the socket
+                return
+        self._polled.add(client, descriptor)
+
+    def release(self, connection: int) -> None:
+        """Stop polling a connection's socket. Call this before pausing, resuming or closing the socket."""
+        if self._polled is not None:
+            self._polled.release(connection)
+
+    def pass_on_ended(self) -> None:
+        """Pass on the last bytes of polled clients that have left, so that a new login cannot overtake them."""
+        for connection in self._polled.read_ended() if self._polled else ():
+            self._pass_on(connection)
 
     def _count_sporadic(self, now_us: int) -> bool:
         """Count a small read from a mostly idle client, and return whether such reads are frequent enough to batch."""
@@ -76,24 +106,48 @@ class Gathering:
             self._is_busy, self._count, self._counted_from_us = in_time, 0, now_us
         return self._is_busy
 
+    def _start_round(self, round_ms: float) -> None:
+        self._round_ms = round_ms
+        self._timer = asyncio.get_running_loop().call_later(round_ms / 1000, self._dispatch_batch)
+        if self._polled is not None:
+            self._polled.watch(False)
+
     def _dispatch_soon(self) -> None:
         self._timer, self._is_due = asyncio.get_running_loop().call_soon(self._dispatch_batch), True
 
     def _dispatch_batch(self) -> None:
         """Dispatch the oldest waiting reads, and schedule the rest for the next loop iterations."""
-        self._timer, self._is_due = None, False
+        self._is_due = True
+        if self._polled and len(self._waiting) < TURN_READS:
+            self._polled.poll()
         count = len(self._waiting)
         if count > TURN_READS:
             sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), TURN_READS))
             count = sum(size <= TURN_BYTES for size in sizes)
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
+        self._timer, self._is_due = None, False
         if reads:
             self._dispatch(ClientReads(reads))
-        if self._waiting:
+        if self._waiting or (self._polled and count == TURN_READS):
             self._dispatch_soon()
+        elif self._polled and reads:
+            self._start_round(max(min(self._round_ms * READS_PER_MS / count, 1) * self.wait_ms, 1))
+        elif self._polled is not None:
+            self._polled.watch(True)
 
     def closed(self, connection: int) -> None:
         """Pass on any bytes of a closed connection that are still waiting for a batch, and drop its state."""
+        if self._polled is not None:
+            self._polled.closed(connection)
         self._heard_us.pop(connection, None)
+        self._pass_on(connection)
+
+    def _pass_on(self, connection: int) -> None:
         if connection in self._waiting:
             self._dispatch(self._waiting.pop(connection))
+
+    def close(self) -> None:
+        """Stop polling sockets."""
+        polled, self._polled = self._polled, None
+        if polled is not None:
+            polled.close()

@@ -53,6 +53,13 @@ class MqttSocket(ClientSocket):
                 self._owner.received(self, data)
             self._answer()
 
+    def pollable_descriptor(self) -> int | None:
+        """Return the file descriptor of an open, unpaused connection without TLS or WebSocket. Otherwise None."""
+        transport = self._transport
+        if transport is None or self._web or self._linger or transport.get_extra_info("ssl_object") is not None:
+            return None
+        return transport.get_extra_info("socket").fileno() if transport.is_reading() else None
+
     def _upgrade(self) -> WebSocket:
         from actors.listener.web_socket import WebSocket  # imported lazily to save memory
 

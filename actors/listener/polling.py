@@ -1,0 +1,113 @@
+"""Reads the sockets of mostly idle devices once per batch, instead of waking the event loop for each message.
+
+A wakeup costs more CPU time than the message that causes it, and `gathering.py` delays these messages anyway. So the
+socket of a client whose message was delayed moves from the event loop to a separate epoll set. While a batch is being
+collected, the set is read only at the end. Otherwise the event loop watches the set, and its sockets are read at once.
+
+A socket returns to the event loop when a read from it is not delayed, and before it is paused or closed. The event loop
+still handles every error and end of file. Only Linux has epoll; elsewhere no socket ever moves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import time
+from collections.abc import Callable
+
+from actors.listener.client_socket import ClientSocket
+from cluster.messages import ClientBytes
+
+IS_AVAILABLE = hasattr(select, "epoll")
+
+
+class PolledSockets:
+    """The client sockets that are read by polling.
+
+    Args:
+        take: Receives each read, and returns whether the read was delayed for a batch.
+        read_bytes: Maximum size of one read.
+        poll_reads: Maximum number of sockets that one call of `poll` reads.
+    """
+
+    def __init__(self, take: Callable[[ClientBytes], bool], read_bytes: int, poll_reads: int) -> None:
+        self._take = take
+        self._read_bytes = read_bytes
+        self._poll_reads = poll_reads
+        self._loop = asyncio.get_running_loop()
+        self._epoll = select.epoll()
+        self._numbers: dict[int, int] = {}
+        """Connection numbers by file descriptor."""
+        self._sockets: dict[int, tuple[int, ClientSocket]] = {}
+        """File descriptors and sockets by connection number."""
+        self._is_watched = False
+
+    def __len__(self) -> int:
+        return len(self._sockets)
+
+    def add(self, client: ClientSocket, descriptor: int) -> None:
+        """Take over the reading of a socket from the event loop."""
+        try:
+            self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLRDHUP)
+        except OSError:  # the kernel's limit on watched sockets is reached, so the event loop keeps the socket
+            return
+        client.pause()
+        self._numbers[descriptor] = client.number
+        self._sockets[client.number] = descriptor, client
+
+    def release(self, number: int) -> None:
+        """Return a connection's socket to the event loop, if the socket is polled."""
+        if number in self._sockets:
+            descriptor, client = self._sockets.pop(number)
+            del self._numbers[descriptor]
+            self._epoll.unregister(descriptor)
+            client.resume()
+
+    def closed(self, number: int) -> None:
+        """Read the last bytes of a lost connection. The event loop closes the descriptor only afterwards."""
+        if number in self._sockets:
+            self._read([(self._sockets[number][0], 0)])
+            self.release(number)
+
+    def watch(self, is_watched: bool) -> None:
+        """Set whether a readable socket wakes the event loop, and is then read at once."""
+        if is_watched and not self._is_watched:
+            self._loop.add_reader(self._epoll.fileno(), self.poll)
+        elif self._is_watched and not is_watched:
+            self._loop.remove_reader(self._epoll.fileno())
+        self._is_watched = is_watched
+
+    def poll(self) -> None:
+        """Read the readable sockets once each."""
+        self._read(self._epoll.poll(0, self._poll_reads))
+
+    def read_ended(self) -> list[int]:
+        """Read the sockets that their clients have closed, release them, and return their connection numbers."""
+        ended = [one for one in self._epoll.poll(0, self._poll_reads) if one[1] != select.EPOLLIN]
+        numbers = [self._numbers[descriptor] for descriptor, _ in ended]
+        self._read(ended)
+        for number in numbers:
+            self.release(number)
+        return numbers
+
+    def _read(self, ready: list[tuple[int, int]]) -> None:
+        numbers, take, read_bytes, now_us = self._numbers, self._take, self._read_bytes, time.time_ns() // 1000
+        for descriptor, _ in ready:
+            number = numbers.get(descriptor)
+            if number is None:
+                continue  # an earlier read has led the state machine to pause or close this connection
+            try:
+                data = os.read(descriptor, read_bytes)
+            except OSError:
+                data = b""
+            # The NamedTuple constructor takes twice as long as tuple.__new__.
+            if not data or not take(tuple.__new__(ClientBytes, (number, data, now_us))):
+                self.release(number)
+
+    def close(self) -> None:
+        """Return all sockets to the event loop, and close the epoll set."""
+        for number in list(self._sockets):
+            self.release(number)
+        self.watch(False)
+        self._epoll.close()

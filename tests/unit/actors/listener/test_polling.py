@@ -1,0 +1,168 @@
+"""The sockets of devices that are read once per batch: order, backpressure, and the end of a connection."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import struct
+
+import pytest
+import uvloop
+
+from actors.listener import gathering, polling
+from actors.listener.clients import Clients
+from actors.listener.mqtt_socket import WebRules
+from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientReads
+
+pytestmark = pytest.mark.skipif(not polling.IS_AVAILABLE, reason="needs epoll")
+
+
+class Port:
+    """An MQTT port whose batches end only when the test says so. `log` lists (connection, bytes or event type)."""
+
+    def __init__(self):
+        self.log, self.devices = [], []
+        self.clients = Clients(self._record, ("127.0.0.1", 0))
+        self.gathering = self.clients.gathering
+        self.gathering.wait_ms = 100_000
+
+    def _record(self, event):
+        for one in event.reads if isinstance(event, ClientReads) else [event]:
+            self.log.append((one.connection, one.data if isinstance(one, ClientBytes) else type(one)))
+
+    async def until(self, condition):
+        async with asyncio.timeout(20):
+            while not condition():
+                await asyncio.sleep(0.001)
+
+    async def connect(self):
+        self.devices.append(socket.create_connection(self.address))
+        self.devices[-1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        await self.until(lambda: (len(self.devices), ClientConnected) in self.log)
+
+    def end_batch(self):
+        self.gathering._timer.cancel()
+        self.gathering._dispatch_batch()
+
+    def data_of(self, number):
+        return b"".join(data for own, data in self.log if own == number and isinstance(data, bytes))
+
+    async def start(self):
+        """Connect two devices, and have the sockets of both polled."""
+        await self.clients.bind()
+        self.address = await self.clients.bind_mqtt("127.0.0.1", 0, WebRules([], 1 << 20))
+        self.clients.open()
+        for _ in range(2):
+            await self.connect()
+            self.devices[-1].send(b"0")
+        await self.until(lambda: len(self.gathering._polled or ()) == 2)
+        self.end_batch()
+        self.log.clear()
+
+
+@pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def play(request, monkeypatch):
+    """Return a function that runs a scenario on a started `Port`, where every small read counts as sporadic."""
+    monkeypatch.setattr(gathering, "SILENT_US", -1 << 60)
+    monkeypatch.setattr(gathering.Gathering, "_count_sporadic", lambda *_: True)
+
+    async def main(scenario):
+        port = Port()
+        try:
+            await port.start()
+            await scenario(port)
+        finally:
+            port.clients.close()
+            for device in port.devices:
+                device.close()
+            await port.until(lambda: not port.clients.sockets)
+
+    return lambda scenario: request.param(main(scenario))
+
+
+def test_polled_sockets_are_read_only_when_the_batch_ends(play):
+    async def scenario(port):
+        for device in port.devices:
+            device.send(b"1")
+        await asyncio.sleep(0.01)
+        assert not port.log
+        assert not port.gathering._waiting
+        port.end_batch()
+        assert sorted(port.log) == [(1, b"1"), (2, b"1")]
+
+    play(scenario)
+
+
+def test_after_an_empty_batch_a_polled_socket_wakes_the_event_loop(play, monkeypatch):
+    async def scenario(port):
+        port.end_batch()
+        monkeypatch.setattr(gathering.Gathering, "_count_sporadic", lambda *_: False)
+        port.devices[0].send(b"1")
+        await port.until(lambda: port.log == [(1, b"1")])
+
+    play(scenario)
+
+
+def test_a_large_message_returns_its_socket_to_the_event_loop_and_arrives_whole(play):
+    async def scenario(port):
+        data = bytes(range(256)) * 40
+        port.devices[0].sendall(data)
+        port.end_batch()
+        await port.until(lambda: port.data_of(1) == data)
+
+    play(scenario)
+
+
+def test_a_paused_socket_is_not_polled(play):
+    async def scenario(port):
+        port.clients.pause(1)
+        for device in port.devices:
+            device.send(b"1")
+        port.end_batch()
+        await asyncio.sleep(0.01)
+        port.end_batch()
+        assert port.log == [(2, b"1")]
+        port.clients.resume(1)
+        await port.until(lambda: port.gathering._waiting)
+        port.end_batch()
+        assert port.data_of(1) == b"1"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_the_last_bytes_of_a_device_precede_its_next_connection(play, is_reset):
+    async def scenario(port):
+        port.devices[0].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_reset, 0))
+        port.devices[0].send(b"last")
+        port.devices[0].close()
+        await port.connect()
+        await port.until(lambda: (1, ClientClosed) in port.log)
+        assert port.log[0] == (1, b"last")
+
+    play(scenario)
+
+
+def test_unread_bytes_arrive_although_a_write_has_found_the_connection_reset(play):
+    async def scenario(port):
+        port.devices[0].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        port.devices[0].send(b"last")
+        port.devices[0].close()
+        port.clients.send(1, b"reply")
+        port.clients.flush()
+        await port.until(lambda: port.log == [(1, b"last"), (1, ClientClosed)])
+        assert len(port.gathering._polled) == 1
+
+    play(scenario)
+
+
+def test_the_broker_can_close_a_polled_connection(play):
+    async def scenario(port):
+        port.clients.send(1, b"bye")
+        port.clients.end(1)
+        await asyncio.sleep(0.01)
+        assert port.devices[0].recv(10) == b"bye"
+        port.devices[0].close()
+        await port.until(lambda: port.log == [(1, ClientClosed)])
+
+    play(scenario)
