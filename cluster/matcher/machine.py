@@ -126,15 +126,16 @@ class Matcher:
         )
 
     def handle(self, event: Event) -> list[Instruction]:
+        if type(event) is Received and type(batch := event.message) is Batch:  # hot, and class patterns are slow
+            return self._match(event.peer, batch) if batch.epoch >= self._recovered else []
         match event:
-            case Received(peer, Batch() as batch):
-                return self._match(peer, batch) if batch.epoch >= self._recovered else []
             case Received(peer, message):
                 self._received(peer, message)
             case Drained(rested):
                 if rested:
                     self._step()
             case Tick():
+                self.recent_attributes.tick()
                 if self._transfer is None and not self._leftovers.urgent:
                     self._sweep(TICK_ENTRIES)
             case _:
@@ -363,7 +364,8 @@ class Matcher:
         publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_buffer)
         hits = self._only_mine(batch.epoch, batch.copy, self.index.match(publications, hits_buffer))
         self.busiest.sample(hits.ids())
-        self.recent_attributes.sample(batch.lengths, batch.payload)
+        if self.recent_attributes.is_due:
+            self.recent_attributes.sample(batch.lengths, batch.payload)
         if self._transfer is not None:
             self._transfer.matched(publications.count)
         counters = self.counters

@@ -1,8 +1,9 @@
 """Samples the attribute names and types of recent publications.
 
 The sample lets the broker warn a client whose filter cannot match anything, for example because of a misspelt name. The
-first ALL publications are inspected, and after that at most PER_BATCH per batch, at about 2 us each. The sample covers
-the last HALF to 2 * HALF inspected publications, in bounded memory (`language/fitting.py`).
+first ALL publications are inspected, and after that at most PER_BATCH per batch, at about 2 us each. Once PER_TICK
+have been inspected, further batches are skipped until the next tick. The sample covers the last HALF to 2 * HALF
+inspected publications, in bounded memory (`language/fitting.py`).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from cluster.wire.content import CONTENT, take_content
 
 ALL = 1024
 PER_BATCH = 8
+PER_TICK = 8
 STEP_LEAST = 64
 """In a large batch, sample at most one in this many publications."""
 HALF = 1 << 13
@@ -28,7 +30,12 @@ class RecentAttributes:
     def __init__(self) -> None:
         self._present = Seen()
         self._former = Seen()
-        self._batches = 0
+        self._batches = self._since_tick = 0
+        self.is_due = True
+        """Whether the next batch should be sampled."""
+
+    def tick(self) -> None:
+        self._since_tick, self.is_due = 0, True
 
     def sample(self, lengths: bytes, payload: bytes) -> None:
         """Add some publications of a batch to the sample, skipping malformed ones."""
@@ -40,6 +47,8 @@ class RecentAttributes:
         step = 1 if takes_all else max(-(-count // PER_BATCH), min(count, STEP_LEAST))
         # Vary the starting index, so that periodic patterns in the input do not bias the sample.
         chosen = range(self._batches * 7919 % step, count, step)
+        self._since_tick += len(chosen)
+        self.is_due = looked_at < ALL or self._since_tick < PER_TICK
         begin = at = 0
         for place in chosen:
             begin += sum(sizes[at:place])

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.connection_point.subscribing.filter_checker import ANSWERED_AT_ONCE
 from cluster.errors import RefusedError
-from cluster.matcher.recent_attributes import ALL, HALF, PER_BATCH, RecentAttributes
+from cluster.matcher.recent_attributes import ALL, HALF, PER_BATCH, PER_TICK, RecentAttributes
 from cluster.testing import LocalCluster
 
 
@@ -30,6 +30,16 @@ def test_the_first_are_counted_and_of_later_batches_a_few() -> None:
     deep = b"\x81\xa1n" + b"\x91" * 100_000 + b"\xc0"
     sample(lately, [b"\xc1", deep, some[0][:-1], some[0]])
     assert lately.seen().readings == ALL + PER_BATCH + 4
+
+
+def test_after_the_first_publications_only_a_few_are_sampled_per_tick() -> None:
+    lately = RecentAttributes()
+    for _ in range(ALL + PER_TICK):
+        if lately.is_due:
+            sample(lately, [msgpack.packb({"n": 1})])
+    assert (lately.is_due, lately.seen().readings) == (False, ALL + 1)
+    lately.tick()
+    assert lately.is_due
 
 
 def test_what_was_long_ago_is_forgotten() -> None:
