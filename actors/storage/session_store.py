@@ -55,6 +55,8 @@ FORMAT = 2
 """The version of the session database's format. Version 1 files can still be opened."""
 TOOK_KEPT = 200_000
 """Maximum number of publishers whose last sequence is kept. The least recent are deleted when the file is opened."""
+ROWS_PER_STATEMENT = 48
+"""Each number of rows needs its own prepared statement, and sqlite3 caches 128 statements."""
 
 _OPEN = """
 PRAGMA journal_mode = WAL;
@@ -212,11 +214,25 @@ class SessionStore:
                 self._dead_letters.add(letters)
                 self._added = letters
             with transaction(self._database):
+                self._save_watermarks([write for write in writes if type(write) is Took])
                 for write in writes:
-                    self._write(write)
+                    if type(write) is not Took:
+                        self._write(write)
             self._added = []
         except (OSError, sqlite3.Error) as error:
             raise StoreError(f"{self._path}: {error}") from error
+
+    def _save_watermarks(self, took: list[Took]) -> None:
+        """Insert many rows per statement. `executemany` would wait for the GIL after each row."""
+        for first in range(0, len(took), ROWS_PER_STATEMENT):
+            rows = took[first : first + ROWS_PER_STATEMENT]
+            values: list[object] = []
+            for used, (publisher, instance, sequence) in enumerate(rows, self._used + 1):
+                values += publisher, _blob(instance), sequence, used
+            self._used += len(rows)
+            self._database.execute(
+                f"INSERT OR REPLACE INTO took VALUES {', '.join(['(?, ?, ?, ?)'] * len(rows))}", values
+            )
 
     def _write(self, write: Write) -> None:
         execute = self._database.execute
@@ -235,10 +251,6 @@ class SessionStore:
                 execute("DELETE FROM segments WHERE session = ? AND last <= ?", (session, upto))
             case DiscardAside(session, upto):
                 execute("DELETE FROM segments WHERE session = ? AND last <= ? AND first >= ?", (session, upto, ASIDE))
-            case Took(publisher, instance, sequence):
-                self._used += 1
-                row = (publisher, _blob(instance), sequence, self._used)
-                execute("INSERT OR REPLACE INTO took VALUES (?, ?, ?, ?)", row)
             case SaveFold(session, number, removed, records):
                 self._database.executemany(
                     "DELETE FROM fold_records WHERE session = ? AND number = ? AND key = ?",
@@ -289,7 +301,7 @@ class SessionStore:
             case EndSession(session):
                 for table in ("sessions", "marks", "subscriptions", "segments", "fold_records"):
                     execute(f"DELETE FROM {table} WHERE session = ?", (session,))
-            case DeadLetter():
+            case DeadLetter() | Took():
                 pass  # already written by `write`
 
     def close(self) -> None:
