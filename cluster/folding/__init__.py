@@ -26,6 +26,11 @@ docs/reference/rules.md for the language.
     periods            the `every` rule
     only               the `only` rule
     report             the `show` rule
+    needs              the attributes, types and order that a rule needs from its readings
+    skips              counts the readings that a rule skips, by reason
+    table              holds a rule's rows, and charges them to a memory budget
+    clocks             the clock of one key, and the detection of steps of the broker's clock
+    event_time         runs a rule on the readings' own timestamps, with one watermark per key
     fold               runs a rule: keys, timers and the clock
     records            persists rule state incrementally
 """

@@ -2,15 +2,15 @@
 
 Each key has this state machine:
 
-    OFF      -- when --> PENDING    the condition has started, but is not reported yet
-    PENDING  -- until --> OFF       it ended before `lasting` elapsed
+    OFF      -- `when` is true --> PENDING                       the condition has started, but is not reported yet
+    PENDING  -- `when` is false or `until` is true --> OFF       it did not hold for `lasting`
     PENDING  -- `lasting` elapses --> ON, emits "entered"
-    ON       -- until --> ENDING
-    ENDING   -- when --> ON         it resumed before `ended_for` elapsed
+    ON       -- `until` is true --> ENDING
+    ENDING   -- `until` is false --> ON                          the end did not hold for `ended_for`
     ENDING   -- `ended_for` elapses --> OFF, emits "left"
 
 `until` defaults to "`when` is false". An unknown result causes no transition. Values expire from windows over time, so
-a condition can start or end without a reading.
+a condition can start or end without a reading. It is then evaluated with the attributes of the key's newest reading.
 """
 
 from __future__ import annotations
@@ -19,13 +19,24 @@ from typing import Any
 
 import msgspec
 
-from cluster.folding.compiled import NOTHING, Attributes, RowMemory
+from cluster.folding.compiled import Attributes, RowMemory
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
+from cluster.folding.rows import (
+    ROW_SIZE,
+    Arrival,
+    ExpressionRule,
+    FoldLimits,
+    FoldRow,
+    RuleResult,
+    seconds_text,
+    size_of,
+)
 from cluster.folding.windows import NEVER, Accumulator
 from cluster.language.context import Context
 
 OFF, PENDING, ON, ENDING = range(4)
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 
 class ConditionRow(FoldRow, array_like=True, tag=10):
@@ -38,7 +49,7 @@ class ConditionRow(FoldRow, array_like=True, tag=10):
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
-class ConditionRule(Rule):
+class ConditionRule(ExpressionRule):
     """Emits "entered" when a key's condition starts, and "left" when it ends."""
 
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
@@ -62,34 +73,50 @@ class ConditionRule(Rule):
     def fire(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         """Report the condition's start or end if its delay is over, then expire window values and re-evaluate."""
         results = self._end_state(row, at_us)
-        if self._memory.used:
+        if self._memory.next_us(row.memory) <= at_us:
+            assert row.newest is not None, "a window has values only after a reading"
             self._memory.expire(row.memory, at_us)
-            return results + self._evaluate(row, NOTHING, at_us)
-        row.due_us = row.state_us
+            attributes = _attributes(row.newest.payload)
+            # If both conditions hold, each expiring value would otherwise start or end the alarm again.
+            if row.state != OFF or self._until is None or self._until(attributes, row.memory) is not True:
+                return results + self._evaluate(row, attributes, at_us)
+        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
         return results
 
     def _evaluate(self, row: ConditionRow, attributes: Attributes, at_us: int) -> list[RuleResult]:
         results: list[RuleResult] = []
-        if row.state == OFF or row.state == ENDING:
+        if row.state == OFF:
             if self._when(attributes, row.memory) is True:
-                if row.state == OFF:
-                    row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
-                    results = self._end_state(row, at_us)
-                else:
-                    row.state, row.state_us = ON, NEVER
-        elif self._is_over(row, attributes):
-            if row.state == PENDING:
+                row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
+                results = self._end_state(row, at_us)
+        elif row.state == PENDING:
+            if self._when(attributes, row.memory) is False or (
+                self._until is not None and self._until(attributes, row.memory) is True
+            ):
                 row.state, row.state_us = OFF, NEVER
-            else:
+        elif row.state == ON:
+            if self._is_over(attributes, row.memory):
                 row.state, row.state_us, row.since_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
                 results = self._end_state(row, at_us)
+        elif self._is_over(attributes, row.memory) is False:
+            row.state, row.state_us = ON, NEVER
         row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
         return results
 
-    def _is_over(self, row: ConditionRow, attributes: Attributes) -> bool:
-        if self._until is None:
-            return self._when(attributes, row.memory) is False
-        return self._until(attributes, row.memory) is True
+    def _is_over(self, attributes: Attributes, memory: list[Accumulator]) -> bool | None:
+        """Evaluate the end condition. If `until` is unknown, a true `when` still shows that the alarm goes on."""
+        over: bool | None = None if self._until is None else self._until(attributes, memory)
+        if over is not None:
+            return over
+        holds = self._when(attributes, memory)
+        return False if holds else True if holds is False and self._until is None else None
+
+    def is_urgent(self, row: ConditionRow | None, attributes: dict[str, Any]) -> bool:
+        if self._memory.used or self._lasting_us or self._ended_for_us:
+            return False
+        if row is None or row.state == OFF:
+            return self._when(attributes, []) is True
+        return self._is_over(attributes, []) is True
 
     def _end_state(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         if row.state_us > at_us:

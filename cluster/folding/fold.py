@@ -9,47 +9,48 @@ There are three time modes:
 
     default   readings are processed in arrival order
     ordered   readings are buffered until the clock reaches them, and processed by (time, publisher, instance, sequence)
-    at        event time comes from an attribute; the clock is the latest event time minus `late` (a watermark)
+    at        the timestamp comes from an attribute, and each key has its own clock (`event_time.py`)
 
 The connection point calls `take` with each matching publication and `advance` with the time. It stops the clock while
-matches cannot be delivered.
+matches cannot be delivered. Callers use wall-clock time. Internally the rule uses *rule time*, which is wall-clock time
+minus the steps of the wall clock, so that setting the clock neither fires nor delays a timer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from typing import Any
 
 import msgspec
 
 from cluster.errors import RefusedError
-from cluster.folding.condition import ConditionRow, ConditionRule
+from cluster.folding.clocks import ASSUMED, KeyClock
+from cluster.folding.condition import ConditionRule
+from cluster.folding.event_time import EventTime, timestamp_us
 from cluster.folding.keys import Key, key_of_values
-from cluster.folding.lexer import SECOND
-from cluster.folding.only import OnlyRow, OnlyRule
-from cluster.folding.periods import PeriodRow, PeriodRule
+from cluster.folding.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
+from cluster.folding.only import OnlyRule
+from cluster.folding.periods import PeriodRule
 from cluster.folding.query import Query
-from cluster.folding.quota import QuotaRow, QuotaRule
-from cluster.folding.report import ReportRow, ReportRule, RunningReportRow, RunningReportRule
+from cluster.folding.quota import QuotaRule
+from cluster.folding.report import ReportRule, RunningReportRule
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, RuleResult
-from cluster.folding.silence import SilenceRow, SilenceRule, WatchedConditionRule, WatchedRow
-from cluster.folding.top import TopRow, TopRule
+from cluster.folding.silence import SilenceRule, WatchedConditionRule
+from cluster.folding.skips import REASONS, clears_retained, value_text
+from cluster.folding.spans import Months, Readings
+from cluster.folding.table import AnyRow, RowStep, RowTable
+from cluster.folding.top import TopRule
 from cluster.folding.windows import NEVER
 from cluster.language.context import NO_CONTEXT, Context
 
-AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
-FARTHEST_US = 1 << 61
-"""How far before 1970 an event time may be (73,000 years). Earlier times do not fit the wire format."""
-AHEAD_US = 60 * SECOND
-"""How far an event time may be ahead of the wall clock. Otherwise one sensor's bad clock would close every window."""
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
 TIMER_SLACK = 64
-"""A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * keys + this number."""
+"""A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * scheduled keys + this number."""
 ONE_KEY = key_of_values(())
-FORMAT = 1
+FORMAT = 2
+"""The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
@@ -66,26 +67,10 @@ class FoldState(msgspec.Struct, array_like=True):
     pause: tuple[int, int] = (0, 0)
     """Start and end of the most recent outage, during which no reading could reach the rule; see `Fold.pause`."""
     parts: int = 0
-
-
-RowStep = tuple[int, Arrival | None]
-"""One input to a key's state, for replay: its time, and the reading or None for a timer."""
-
-
-@dataclass(slots=True)
-class FoldChanges:
-    """The changes to a rule's state since it was last persisted."""
-
-    rows: dict[Key, list[RowStep] | None]
-    """The readings and timers applied to each changed key, or None if its state must be rewritten or deleted whole."""
-    waiting: dict[Arrival, int | None]
-    """The timestamp of each reading added to the reorder buffer, or None for a reading removed from it."""
-
-    def step(self, key: Key, at_us: int, arrival: Arrival | None) -> None:
-        """Record that a reading, or a timer if `arrival` is None, was applied to a key's state."""
-        steps = self.rows.setdefault(key, [])
-        if steps is not None:
-            steps.append((at_us, arrival))
+    skew_us: int = 0
+    """Wall-clock time minus rule time."""
+    clocks: dict[Key, KeyClock] = {}
+    """The event time of each key, for a rule with `at`."""
 
 
 _state_of_bytes = msgspec.msgpack.Decoder(FoldState)
@@ -95,7 +80,7 @@ class Fold:
     """The running state of one subscription's rule.
 
     Args:
-        since_us: The start time on the rule's clock.
+        since_us: The wall-clock time at which the rule starts.
         budget: A memory budget shared with other rules.
         context: The values of `$names`. The caller may modify the mapping at any time.
     """
@@ -110,119 +95,139 @@ class Fold:
     ) -> None:
         self.query = query
         self.limits = limits or FoldLimits()
-        self.rows: dict[Key, AnyRow] = {}
-        self.emitted = self.keyless = self.size = 0
+        self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
-        self._own_size = FOLD_SIZE + CHARACTER_SIZE * len(query.text)
-        self.clock_us = 0 if query.at is not None else since_us
-        """The rule's clock. All timers up to this time have fired."""
-        self._budget = budget or FoldBudget(self.limits.keys, NEVER)
-        self._charge_base_size()
+        self.clock_us = since_us
+        """The rule's clock, in rule time. All timers up to this time have fired."""
+        self._skew_us = self._former_skew_us = 0
+        """Wall-clock time minus rule time, now and before the latest step of the wall clock."""
         self._context = context
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
+        budget = budget or FoldBudget(self.limits.keys, NEVER)
+        self.table = RowTable(self._rule, self.limits, budget, is_keyed=self._per is not None)
+        self.rows, self.skips = self.table.rows, self.table.skips
+        self._values = ValueCheck(query, context)
+        self._is_alarm = query.rule in ("when", "silent")
         self.last_key: Key | None = None
-        """The key of the most recent reading; None if that reading is buffered or has no key."""
-        self.changes: FoldChanges | None = None
-        """Changes that are not yet persisted; None if the rule is not durable."""
-        self._is_full = False
-        self._timers: list[tuple[int, Key]] = []
-        """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
-        self._scheduled: dict[Key, int] = {}
-        self._waiting: list[tuple[int, str, int, int, Arrival, dict[str, Any], bool]] = []
-        """For a rule with the `ordered` option: a heap of the readings buffered until the clock reaches them."""
+        """The key of the most recent reading; None if that reading has no key."""
+        self._reset()
         self._sweep_us = since_us + self.limits.forget_us
         for key in query.expected_keys():
             row = self._rule.new(since_us)
             self._rule.expect(row)
-            self._keep(key, row)
+            self.table.keep(key, row)
+            if self._event_time is not None:
+                self._event_time.add(key, KeyClock(since_us, since_us, ASSUMED))
+            self._schedule(key)
+
+    def _reset(self) -> None:
+        self.close()
+        self.table.charge(FOLD_SIZE + CHARACTER_SIZE * len(self.query.text))
+
+    def close(self) -> None:
+        """Discard the state, and release its share of the memory budget."""
+        self.table.close()
+        self._event_time = None if self.query.at is None else EventTime(self.query, self.table)
+        self._timers: list[tuple[int, Key]] = []
+        """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
+        self._scheduled: dict[Key, int] = {}
+        self._waiting: list[tuple[int, str, int, int, Arrival, Key]] = []
+        """With `ordered` and without `at`: a heap of the readings buffered until the clock reaches them."""
+
+    @property
+    def size(self) -> int:
+        """The estimated memory of the rule's state, in bytes."""
+        return self.table.size
+
+    @property
+    def clocks(self) -> Mapping[Key, KeyClock]:
+        """The event time of each key; empty unless the rule has `at`."""
+        return {} if self._event_time is None else self._event_time.clocks
 
     # Input ---------------------------------------------------------------------------------------------------------
 
     def take(self, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
-        """Process a reading that matched the subscription's filter, and return the results. `now_us` is wall-clock
-        time.
+        """Process a reading that matched the subscription's filter and arrives at `now_us`, and return the results.
+
+        If the rule skips the reading, `skips.latest` gives the reason.
 
         Raises:
             RefusedError: A state limit was exceeded, so later results would be wrong.
         """
-        clock_us = self.clock_us
-        results: list[RuleResult] = []
-        if self.query.at is None:
-            own_us = min(arrival.time_us, now_us)
-        else:
-            own = attributes.get(self.query.at)
-            if own is None or isinstance(own, str | bool) or not -FARTHEST_US < own * SECOND <= now_us + AHEAD_US:
-                self.keyless += 1
-                return results
-            own_us = round(own * SECOND)
-            if not self.query.ordered:
-                results = self._advance_clock(own_us - (self.query.late or 0))
-        is_late = own_us < clock_us
-        self.last_key = None
-        if self.query.ordered and not is_late:
-            place = (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, attributes, False)
-            heappush(self._waiting, place)
-            if self.changes is not None:
-                self.changes.waiting[arrival] = own_us
-            if self.query.at is not None:
-                results = self._advance_clock(own_us - (self.query.late or 0))
-            elif len(self._waiting) > self.limits.parts:
-                # the buffer is full: process the oldest reading early instead of dropping it
-                results = self._next_waiting()
-        else:
-            results += self._fold(own_us, arrival, attributes, is_late)
-        return self._numbered(results)
-
-    def advance(self, clock_us: int) -> list[RuleResult]:
-        """Advance the rule's clock, and return the results of the timers and buffered readings that become due."""
-        if self.query.at is not None:
+        self.skips.latest = None
+        key = self.last_key = self._key_of(arrival, attributes)
+        if key is None:
+            needs = key_needs(self.query)
+            name = unfit_name(needs, attributes)
+            problem = "the position is not on the earth" if name is None else value_text(name, attributes)
+            self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
-        return self._numbered(self._advance_clock(clock_us))
+        if self._is_alarm and clears_retained(attributes):
+            self.skips.add("cleared", REASONS["cleared"])
+            return []
+        unusable = self._values.unusable(attributes)
+        if self._event_time is None:
+            results = self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us)
+        else:
+            rule_us = now_us - self._skew_us
+            results = self._event_time.take(key, arrival, attributes, rule_us, now_us, is_usable=unusable is None)
+            self._schedule(key)
+        if unusable is not None and self.skips.latest is None:
+            self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
+        return self._numbered(results) if results else results
 
-    def pause(self, begin_us: int, end_us: int) -> None:
-        """Extend the rule's silence and alarm timers by the length of an outage, when no reading could arrive."""
-        if self.query.at is not None or end_us <= begin_us:
-            return
-        self._rule.set_pause((begin_us, end_us))
-        for key, row in self.rows.items():
-            if self._rule.postpone(row, end_us - begin_us) and self.changes is not None:
-                self.changes.rows[key] = None
+    def _key_of(self, arrival: Arrival, attributes: dict[str, Any]) -> Key | None:
+        return ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
+
+    def _take_by_arrival(self, key: Key, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
+        own_us = arrival.time_us - self._skew_us
+        if self._former_skew_us != self._skew_us:
+            # The reading may have been accepted before the step, or on a machine whose clock was not set.
+            former_us = arrival.time_us - self._former_skew_us
+            own_us = former_us if abs(now_us - former_us) < abs(now_us - own_us) else own_us
+        own_us = min(own_us, now_us)
+        is_late = own_us < self.clock_us
+        if is_late or not self.query.ordered:
+            return self._fold(key, own_us, arrival, attributes, is_late)
+        heappush(self._waiting, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
+        if self.table.changes is not None:
+            self.table.changes.waiting[arrival] = own_us
+        # If the buffer is full, process the oldest reading early instead of dropping it.
+        return self._next_waiting() if len(self._waiting) > self.limits.parts else []
+
+    def time_of(self, arrival: Arrival) -> int:
+        """Return the time by which the rule orders a reading: its timestamp with `at`, else its acceptance time."""
+        if self.query.at is None:
+            return arrival.time_us
+        return timestamp_us(_attributes.decode(arrival.payload).get(self.query.at)) or 0
 
     def current(self) -> list[RuleResult]:
         """Return results that restate the current state, such as active alarms, with new sequence numbers."""
-        results = []
-        for key, row in self.rows.items():
-            for one in self._rule.current(row):
-                one.key = None if self._per is None else key
-                results.append(one)
-        return self._numbered(results)
+        found = (self.table.keyed(key, self._rule.current(row)) for key, row in self.rows.items())
+        return self._numbered([one for results in found for one in results])
 
-    def describe(self, key: Key | None, now_us: int) -> str:
+    def describe(self, key: Key, now_us: int) -> str:
         """Describe a key's state for a user who asks why the rule emitted nothing. Take `key` from `last_key`."""
-        if key is None:
-            return "it is buffered for ordering, or lacks an attribute of 'per' or 'at'"
+        now_us -= self._skew_us
+        buffered = sum(one[5] == key for one in self._waiting)
+        if self._event_time is not None:
+            now_us, buffered = self._event_time.time_of(key, now_us), self._event_time.buffered(key)
         row = self.rows.get(key)
-        if row is None:
-            row = self._rule.new(now_us)
-        return self._rule.describe(row, now_us)
+        waiting = f"{buffered:,} readings of its key are buffered, to be processed in time order"
+        if buffered and row is None:
+            return waiting
+        state = self._rule.describe(row or self._rule.new(now_us), now_us)
+        return f"{state}; {waiting}" if buffered else state
 
-    @property
-    def due_us(self) -> int:
-        """The earliest time at which `advance` may have work to do; NEVER if only a reading can change the state."""
-        if self.query.at is not None:
-            return NEVER
-        timer = self._timers[0][0] if self._timers else NEVER
-        return min(timer, self._waiting[0][0], self._sweep_us) if self._waiting else min(timer, self._sweep_us)
+    # Time ----------------------------------------------------------------------------------------------------------
 
-    # Timers and rows -----------------------------------------------------------------------------------------------
-
-    def _advance_clock(self, clock_us: int) -> list[RuleResult]:
-        """Advance the clock, and process the due timers and buffered readings.
+    def advance(self, clock_us: int) -> list[RuleResult]:
+        """Advance the rule's clock, and return the results of the timers and buffered readings that become due.
 
         Timers can be due even if the clock does not move, because a late reading can set one in the past.
         """
-        clock_us = max(clock_us, self.clock_us)
+        clock_us = max(clock_us - self._skew_us, self.clock_us)
         results: list[RuleResult] = []
         while self._waiting and self._waiting[0][0] <= clock_us:
             results += self._next_waiting()
@@ -230,147 +235,147 @@ class Fold:
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
             self._evict_idle(clock_us)
-        return results
+        return self._numbered(results)
+
+    @property
+    def due_us(self) -> int:
+        """The earliest wall-clock time at which `advance` may have work to do."""
+        due_us = min(self._timers[0][0], self._sweep_us) if self._timers else self._sweep_us
+        return self._skew_us + (min(due_us, self._waiting[0][0]) if self._waiting else due_us)
+
+    def pause(self, begin_us: int, end_us: int) -> None:
+        """Exclude an outage, when no reading could arrive, from the rule's silence and alarm timers."""
+        length_us = end_us - begin_us
+        if not length_us:
+            return
+        if self._event_time is not None or length_us < 0 or alarms_on_absence(self.query):
+            self.step(length_us)
+            self.clock_us = min(self.clock_us, end_us - self._skew_us)
+            if self._event_time is not None and length_us > 0:
+                self._event_time.outage(length_us, begin_us, end_us - self._skew_us)
+                for key in self.clocks:
+                    self._schedule(key)
+            return
+        self._rule.set_pause((begin_us - self._skew_us, end_us - self._skew_us))
+        for key, row in self.rows.items():
+            if self._rule.postpone(row, length_us):
+                self.table.rewrite(key)
+
+    def step(self, by_us: int) -> None:
+        """Compensate for a wall clock that was set forward by `by_us`, or back if that is negative."""
+        self._former_skew_us = self._skew_us
+        period = self.query.within if self.query.rule == "at_most" else self.query.every
+        if self._event_time is not None or period is None or isinstance(period, Readings):
+            self._skew_us += by_us
+        elif not isinstance(period, Months):
+            # Periods stay aligned with the wall clock, so a step forward ends them. After a step back, whole periods
+            # are repeated, so that the rule does not stall until the wall clock has caught up.
+            self._skew_us = min(self._skew_us + round(by_us / period) * period, 0)
+
+    def hold(self, until_us: int) -> None:
+        """Stop the event time of idle keys until `until_us`, because backpressure may be delaying their readings."""
+        if self._event_time is not None:
+            self._skew_us += max(until_us - self.due_us, 0)
 
     def _next_waiting(self) -> list[RuleResult]:
-        own_us, _, _, _, arrival, attributes, _ = heappop(self._waiting)
-        if self.changes is not None:
-            self.changes.waiting[arrival] = None
-        return self._fire(own_us) + self._fold(own_us, arrival, attributes, False)
+        own_us, _, _, _, arrival, key = heappop(self._waiting)
+        if self.table.changes is not None:
+            self.table.changes.waiting[arrival] = None
+        return self._fire(own_us) + self._fold(key, own_us, arrival, _attributes.decode(arrival.payload), False)
 
     def _fire(self, until_us: int) -> list[RuleResult]:
-        """Fire the timers of all keys up to `until_us`, in time order."""
+        """Fire the timers of all keys up to the rule time `until_us`, in time order."""
         results: list[RuleResult] = []
         while self._timers and self._timers[0][0] <= until_us:
             due_us, key = heappop(self._timers)
             if self._scheduled.get(key) != due_us:
                 continue
             del self._scheduled[key]
-            row = self.rows[key]
-            if row.due_us == due_us:
-                results += self._fire_row(row, key)
-                if self._rule.is_empty(row):
-                    self._remove(key, row)
-                    continue
-                self._update_size(row)
-            self._schedule(key, row)
+            if self._due_of(key) <= due_us:
+                results += self.table.fire(key) if self._event_time is None else self._event_time.advance(key, due_us)
+            self._schedule(key)
         return results
 
-    def _fire_row(self, row: AnyRow, key: Key) -> list[RuleResult]:
-        if self.changes is not None:
-            self.changes.step(key, row.due_us, None)
-        row.time_us = max(row.time_us, row.due_us)
-        results = self._rule.fire(row, row.due_us)
-        for one in results:
-            one.key = None if self._per is None else key
-        return results
-
-    def _fold(self, own_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool) -> list[RuleResult]:
-        """Update the key's state with a reading, and return the results."""
-        key = ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
-        if key is None:
-            self.keyless += 1
-            return []
-        self.last_key = key
-        known = self.rows.get(key)
-        row: AnyRow = known if known is not None else self._rule.new(own_us)
-        before: list[RuleResult] = []
-        at_us = own_us
+    def _fold(
+        self, key: Key, at_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool
+    ) -> list[RuleResult]:
+        """Update the key's state with a reading that has no timestamp of its own, and return the results."""
+        fire_until_us = -NEVER
         if not self._rule.by_clock:
-            at_us = max(own_us, row.time_us)
-            while row.due_us <= at_us:
-                before += self._fire_row(row, key)
-        row.time_us = max(row.time_us, at_us)
-        results = self._rule.take(row, arrival, attributes, at_us)
-        for one in results:
-            one.late = is_late
-            if self._per is not None:
-                one.key = key
-        is_empty = self._rule.is_empty(row)
-        if known is None and not is_empty and not (len(self.rows) < self.limits.keys and self._budget.has_capacity):
-            results = [] if self._is_full else [RuleResult("full", at_us, key=key)]
-            self._is_full = True
-        elif known is None and not is_empty:
-            self._keep(key, row)
-        elif known is not None and is_empty:
-            self._remove(key, row)
-        elif known is not None:
-            if self.changes is not None:
-                self.changes.step(key, at_us, arrival)
-            self._update_size(row)
-            self._schedule(key, row)
-        return before + results if before else results
+            row = self.rows.get(key)
+            at_us = fire_until_us = at_us if row is None else max(at_us, row.time_us)
+        results = self.table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
+        self._schedule(key)
+        return results
 
-    def _charge_base_size(self) -> None:
-        self.size += self._own_size
-        self._budget.add(0, self._own_size)
+    def _due_of(self, key: Key) -> int:
+        if self._event_time is not None:
+            return self._event_time.due_us(key)
+        row = self.rows.get(key)
+        return NEVER if row is None else row.due_us
 
-    def _keep(self, key: Key, row: AnyRow) -> None:
-        self.rows[key] = row
-        if self.changes is not None:
-            self.changes.rows[key] = None
-        self._budget.add(1, 0)
-        self._update_size(row)
-        self._schedule(key, row)
-
-    def _remove(self, key: Key, row: AnyRow) -> None:
-        del self.rows[key]
-        if self.changes is not None:
-            self.changes.rows[key] = None
-        self._scheduled.pop(key, None)
-        self.size -= row.size
-        self._budget.add(-1, -row.size)
-
-    def _update_size(self, row: AnyRow) -> None:
-        size = self._rule.size(row)
-        if size != row.size:
-            self.size += size - row.size
-            self._budget.add(0, size - row.size)
-            row.size = size
-
-    def _schedule(self, key: Key, row: AnyRow) -> None:
-        if row.due_us < self._scheduled.get(key, NEVER):
-            self._scheduled[key] = row.due_us
-            heappush(self._timers, (row.due_us, key))
-            if len(self._timers) > 4 * len(self.rows) + TIMER_SLACK:
+    def _schedule(self, key: Key) -> None:
+        due_us = self._due_of(key)
+        if due_us == NEVER:
+            self._scheduled.pop(key, None)
+        elif due_us < self._scheduled.get(key, NEVER):
+            self._scheduled[key] = due_us
+            heappush(self._timers, (due_us, key))
+            if len(self._timers) > 4 * len(self._scheduled) + TIMER_SLACK:
                 # Most heap entries are stale (a flapping condition adds one per change), so rebuild the heap.
-                self._scheduled = {key: row.due_us for key, row in self.rows.items() if row.due_us < NEVER}
                 self._timers = [(due_us, key) for key, due_us in self._scheduled.items()]
                 heapify(self._timers)
 
     def _evict_idle(self, clock_us: int) -> None:
         """Evict the keys that have been idle for `limits.forget_us` and have no pending timer."""
         self._sweep_us = clock_us + self.limits.forget_us // 8
-        before_us = clock_us - self.limits.forget_us
-        for key, row in [one for one in self.rows.items() if one[1].time_us <= before_us]:
-            if row.due_us == NEVER and self._rule.is_evictable(row):
-                self._remove(key, row)
+        if self._event_time is None:
+            active = [(key, row.time_us) for key, row in self.rows.items()]
+        else:
+            active = [(key, clock.arrived_us) for key, clock in self.clocks.items()]
+        for key, active_us in active:
+            if active_us <= clock_us - self.limits.forget_us and self._due_of(key) == NEVER:
+                row = self.rows.get(key)
+                if row is None or self._rule.is_evictable(row):
+                    self._remove(key)
+
+    def _remove(self, key: Key) -> None:
+        """Delete a key's row, clock and timer."""
+        if key in self.rows:
+            self.table.remove(key)
+        if self._event_time is not None:
+            self._event_time.remove(key)
+        self._scheduled.pop(key, None)
 
     def _numbered(self, results: list[RuleResult]) -> list[RuleResult]:
+        """Number the results, and convert their times from rule time to wall-clock time."""
+        skew_us = self._skew_us if self._event_time is None else 0
         for one in results:
             self.emitted += 1
             one.number = self.emitted
+            if skew_us:
+                one.at_us += skew_us
+                one.since_us += skew_us if one.since_us else 0
         return results
-
-    def close(self) -> None:
-        """Discard the state, and release its share of the memory budget."""
-        self._budget.add(-len(self.rows), -self.size)
-        self.rows, self.size, self._timers, self._scheduled, self._waiting = {}, 0, [], {}, []
 
     # Serialisation -------------------------------------------------------------------------------------------------
 
     def head(self) -> FoldState:
         """Return the rule's serialisable state, without the per-key state and the buffered readings."""
-        pause, parts = self._rule.pause, self.limits.parts
-        return FoldState(FORMAT, self.query.text, self.emitted, self.clock_us, self._is_full, {}, [], pause, parts)
+        pause, parts, is_full = self._rule.pause, self.limits.parts, self.table.is_full
+        return FoldState(
+            FORMAT, self.query.text, self.emitted, self.clock_us, is_full, {}, [], pause, parts, self._skew_us
+        )
 
     def waiting(self) -> list[tuple[int, Arrival]]:
-        """Return the reorder buffer's contents as (timestamp, reading), in processing order."""
-        return [(one[0], one[4]) for one in sorted(self._waiting, key=lambda one: one[:4])]
+        """Return the buffered readings as (timestamp, reading), in processing order."""
+        buffered = self._waiting if self._event_time is None else self._event_time.waiting()
+        return [(own_us, arrival) for own_us, _, _, _, arrival, _ in sorted(buffered, key=lambda one: one[:4])]
 
     def encoded(self) -> bytes:
         """Serialise the whole state, for `restore`."""
-        return msgspec.msgpack.encode(msgspec.structs.replace(self.head(), rows=self.rows, waiting=self.waiting()))
+        state = msgspec.structs.replace(self.head(), rows=self.rows, waiting=self.waiting(), clocks=self.clocks)
+        return msgspec.msgpack.encode(state)
 
     def restore(self, state: bytes) -> None:
         """Load the state from the output of `encoded`. Raises ValueError like `resume`."""
@@ -382,23 +387,38 @@ class Fold:
         Raises:
             ValueError: The state belongs to a different rule, or has an unknown format.
         """
-        if found.format != FORMAT or found.query != self.query.text:
+        if not 1 <= found.format <= FORMAT or found.query != self.query.text:
             raise ValueError("the state is of another query or format")
         if steps:
             self._replay(found, steps)
-        self.close()
-        self._charge_base_size()
+        self._reset()
         self._rule.set_pause(found.pause)
-        self.emitted, self.clock_us, self._is_full = found.told, found.clock_us, found.is_full
-        if self.query.at is None:
-            # otherwise a rule that is restored every few days would never evict idle keys
-            self._sweep_us = found.clock_us
+        self.emitted, self.table.is_full = found.told, found.is_full
+        self._skew_us = self._former_skew_us = found.skew_us
+        keys = dict.fromkeys(found.rows)
         for key, row in found.rows.items():
             row.size = 0
-            self._keep(key, row)
+            self.table.keep(key, row)
         for own_us, one in found.waiting:
             attributes = _attributes.decode(one.payload)
-            heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, attributes, False))
+            own_key = self._key_of(one, attributes)
+            if own_key is None:  # format 1 buffered readings without a key too
+                if self.table.changes is not None:
+                    self.table.changes.waiting[one] = None
+            elif self._event_time is None:
+                heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, own_key))
+            else:
+                keys[own_key] = None
+                self._event_time.buffer(own_key, own_us, one, self._values.unusable(attributes) is None)
+        if self._event_time is not None and found.format == 1:
+            self._event_time.resume(self._event_time.inherited_clocks(keys, found.clock_us, self.clock_us))
+        else:
+            # The sweep is due at once. Otherwise a rule that is restored every few days would never evict idle keys.
+            self.clock_us = self._sweep_us = found.clock_us
+            if self._event_time is not None:
+                self._event_time.resume(found.clocks)
+        for key in keys:
+            self._schedule(key)
 
     def _replay(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
         """Replay a key's logged readings and timers, under the limits that applied then. Their results were already

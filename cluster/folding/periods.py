@@ -87,6 +87,9 @@ class PeriodRule(ExpressionRule):
             row.due_us = self._calendar.end_us(at_us)
         return []
 
+    def is_urgent(self, row: PeriodRow | None, attributes: dict[str, Any]) -> bool:
+        return self._urgent is not None and not self._memory.used and self._urgent(attributes, []) is True
+
     def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
         """Drop the buffered reading that a new one supersedes: with `latest station`, the one from the same station."""
         key = key_of_values((name,))

@@ -4,7 +4,8 @@ A record is (key, part, bytes). The first byte of the key is the record type:
 
     HEAD      the rule's text, clock and result count
     ROW       part 0 is a snapshot of one key's state; parts 1, 2, ... log the inputs applied since
-    WAITING   a reading in the reorder buffer of an `ordered` rule
+    CLOCK     one key's event time, for a rule with `at`
+    WAITING   a reading in a reorder buffer
 
 A small row is rewritten on every change. For a large row, such as a window of 10,000 values, only the inputs (*steps*:
 readings and timers) are appended, and are replayed on load. A new snapshot is written when the log is as large as the
@@ -18,11 +19,13 @@ from dataclasses import dataclass
 
 import msgspec
 
-from cluster.folding.fold import AnyRow, Fold, FoldChanges, FoldState, RowStep
+from cluster.folding.clocks import KeyClock
+from cluster.folding.fold import FORMAT, Fold, FoldState
 from cluster.folding.keys import Key
 from cluster.folding.rows import Arrival
+from cluster.folding.table import AnyRow, FoldChanges, RowStep
 
-HEAD, ROW, WAITING = b"h", b"r", b"w"
+HEAD, ROW, CLOCK, WAITING = b"h", b"r", b"t", b"w"
 SMALL_ROW_BYTES = 512
 """A key's state up to this size is always rewritten as a whole, without a log of inputs."""
 MAX_STEPS = 1000
@@ -33,6 +36,7 @@ FoldRecord = tuple[bytes, int, bytes]
 _encode = msgspec.msgpack.Encoder().encode
 _head = msgspec.msgpack.Decoder(FoldState).decode
 _row = msgspec.msgpack.Decoder(AnyRow).decode
+_clock = msgspec.msgpack.Decoder(KeyClock).decode
 _steps = msgspec.msgpack.Decoder(list[RowStep]).decode
 _waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
 
@@ -51,7 +55,8 @@ class FoldRecorder:
 
     def __init__(self, fold: Fold) -> None:
         self._fold = fold
-        self._changes = fold.changes = FoldChanges(dict.fromkeys(fold.rows), {one: at for at, one in fold.waiting()})
+        waiting: dict[Arrival, int | None] = {one: at for at, one in fold.waiting()}
+        self._changes = fold.table.changes = FoldChanges(dict.fromkeys(fold.rows), waiting, dict.fromkeys(fold.clocks))
         self._large: dict[Key, _LargeRow] = {}
         self._head = b""
 
@@ -71,6 +76,8 @@ class FoldRecorder:
                 raise ValueError("a fold's rows without its head")
             elif kind == WAITING:
                 state.waiting.append(_waiting(data))
+            elif kind == CLOCK:
+                state.clocks[name] = _clock(data)
             elif part:
                 steps.setdefault(name, []).extend(_steps(data))
             else:
@@ -79,6 +86,9 @@ class FoldRecorder:
             raise ValueError("a record of the fold is missing")
         self._fold.resume(state, steps)
         self._changes.rows.clear()
+        if state.format == FORMAT:
+            self._changes.clocks.clear()
+            self._changes.waiting.clear()
         self._large = {name: _LargeRow(0, part=1) for name in steps}
         self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
 
@@ -114,6 +124,12 @@ class FoldRecorder:
                 records.append((ROW + key, 0, data))
                 if len(data) > SMALL_ROW_BYTES:
                     self._large[key] = _LargeRow(len(data))
+        for key in changes.clocks:
+            clock = self._fold.clocks.get(key)
+            if clock is None:
+                removed.append(CLOCK + key)
+            else:
+                records.append((CLOCK + key, 0, _encode(clock)))
         for arrival, own_us in changes.waiting.items():
             key = WAITING + _encode((arrival.time_us, arrival.publisher, arrival.instance, arrival.sequence))
             if own_us is None:
@@ -122,4 +138,5 @@ class FoldRecorder:
                 records.append((key, 0, _encode((own_us, arrival))))
         changes.rows.clear()
         changes.waiting.clear()
+        changes.clocks.clear()
         return removed, records

@@ -139,6 +139,21 @@ class Rule:
         """Postpone the key's silence and alarm deadlines after an outage, and return whether it had any."""
         return False
 
+    def hear(self, row: Any, at_us: int) -> bool:
+        """Restart the key's silence timer for a reading that the rule cannot use. Return whether the row changed."""
+        return False
+
+    def is_urgent(self, row: Any, attributes: dict[str, Any]) -> bool:
+        """Return whether a reading causes a result by itself, and so should not wait for late readings.
+
+        `row` is None if the key has no state.
+        """
+        return False
+
+    def period_end(self, at_us: int) -> int:
+        """For a rule that reports periods of time, return the end of the period that contains `at_us`; else NEVER."""
+        return NEVER
+
     def new(self, at_us: int) -> Any:
         raise NotImplementedError
 

@@ -36,9 +36,18 @@ class SilenceRule(Rule):
 
     def take(self, row: SilenceRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
-        row.heard_us, row.is_silent, row.newest = at_us, False, arrival
-        row.due_us = self.deadline(at_us, self._silent_us)
+        if row.is_silent:
+            row.is_silent, row.due_us = False, at_us
+        row.newest = arrival
+        self.hear(row, at_us)
         return results
+
+    def hear(self, row: SilenceRow, at_us: int) -> bool:
+        if row.is_silent:
+            return False
+        row.heard_us = max(row.heard_us, at_us)
+        row.due_us = max(row.due_us, self.deadline(at_us, self._silent_us))
+        return True
 
     def fire(self, row: SilenceRow, at_us: int) -> list[RuleResult]:
         """Mark the key as silent, and emit "silent"."""
@@ -107,6 +116,14 @@ class WatchedConditionRule(Rule):
             results += self.silence.fire(row.silence, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return results
+
+    def hear(self, row: WatchedRow, at_us: int) -> bool:
+        changed = self.silence.hear(row.silence, at_us)
+        row.due_us = min(row.silence.due_us, row.condition.due_us)
+        return changed
+
+    def is_urgent(self, row: WatchedRow | None, attributes: dict[str, Any]) -> bool:
+        return self.condition.is_urgent(None if row is None else row.condition, attributes)
 
     def set_pause(self, pause: tuple[int, int]) -> None:
         self.pause = self.condition.pause = self.silence.pause = pause

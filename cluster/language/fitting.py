@@ -174,6 +174,12 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
     return Fit(possible, tuple(_misfit(name, mask, seen) for name, mask in reported), seen.readings)
 
 
+def misfits_of(needs: Mapping[str, int], seen: Seen) -> tuple[Misfit, ...]:
+    """Return the attributes that never had a type in their bitmask. With no readings, every attribute fits."""
+    unfit = [name for name, mask in needs.items() if seen.readings and not mask & seen.kinds(name)]
+    return tuple(_misfit(name, needs[name], seen) for name in unfit[:MAX_MISFITS])
+
+
 def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
     counts = seen.names.get(name, [0, 0, 0, 0])
     found = tuple(_WORDS[kind] for kind, count in zip(KINDS, counts, strict=True) if count)

@@ -83,26 +83,15 @@ def condition(
     ended_for: int,
 ) -> list[tuple[float, str]]:
     """Return the expected start and end reports of a condition, given one key's (time, value) events in order."""
-    spans: list[tuple[float, float]] = []
-    since = None
-    for time, value in events:
-        if since is None and when(value):
-            since = time
-        elif since is not None and until(value):
-            spans.append((since, time))
-            since = None
-    if since is not None:
-        spans.append((since, math.inf))
     told: list[tuple[float, str]] = []
-    while spans:
-        begin, end = spans.pop(0)
-        if end - begin < lasting:
+    for place, (time, _) in enumerate(events):
+        if told and time < told[-1][0]:
             continue
-        told.append((begin + lasting, "entered"))
-        while spans and spans[0][0] - end < ended_for:
-            end = spans.pop(0)[1]
-        told.append((end + ended_for, "left"))
-    return [one for one in told if one[0] < math.inf]
+        holds, length, what = (until, ended_for, "left") if len(told) % 2 else (when, lasting, "entered")
+        during = [value for later, value in events[place + 1 :] if later < time + length]
+        if holds(events[place][1]) and all(map(holds, during)):
+            told.append((time + length, what))
+    return told
 
 
 @pytest.mark.parametrize("seed", range(200))
@@ -226,7 +215,7 @@ def test_reports(seed: int) -> None:
     mixed = sorted(events, key=lambda one: one[0] + rng.random() * 7)
     end = events[-1][0] + 1000
     readings: list[tuple[int, dict[str, object]]] = [(end, {"t": time, "x": value}) for time, value in mixed]
-    told = play(text, [*readings, (end, {"t": end})], rng)
+    told = play(text, readings, rng)
     expected = []
     ends = {(time // every + more) * every for time, _ in events for more in range(1, within // every + 1)}
     for end in sorted(ends):

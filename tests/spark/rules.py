@@ -32,7 +32,7 @@ from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 
 DAY_S = 86_400
 LAST = "end of the replay"
-"""The station name of two sentinel readings that end the replay. They close all windows and trigger every rule."""
+"""The station name of two sentinel readings that end the replay. They trigger every rule."""
 
 
 class Comparison(NamedTuple):
@@ -44,10 +44,11 @@ class Comparison(NamedTuple):
 
 
 def rules(limit):
+    means = "mean(value), count(value) as count"
     return {
         "top ten": "exists value then top 10 by value desc within 1d per quantity at time",
-        "daily means": "exists value then show mean(value), count() every 1d per station, quantity at time",
-        "sliding means": "exists no2 then show mean(value), count() within 1d every 1h per station, quantity at time",
+        "daily means": f"exists value or exists end then show {means} every 1d per station, quantity at time",
+        "sliding means": f"quantity == 'no2' then show {means} within 1d every 1h per station, quantity at time",
         "exceedances": f"exists no2 then only no2 > {limit} at time",
         "alarms": f"exists no2 then when no2 > {limit} per station at time",
     }
@@ -103,8 +104,9 @@ async def replay(source, days, limit, folder):
         async with connect(url, client_id="rules", durable=True) as client, connect(url, client_id="city") as city:
             streams = {name: await client.subscribe(text) for name, text in rules(limit).items()}
             collecting = {name: asyncio.create_task(collect(stream)) for name, stream in streams.items()}
-            midnights = []
+            midnights, keys = [], set()
             for number, (midnight, day) in enumerate(itertools.islice(days_of(source), days)):
+                keys.update((one["station"], one["quantity"]) for one in day)
                 publishing = asyncio.create_task(city.publish_many(day, ack="stored"))
                 if number in schedule:
                     await asyncio.sleep(0.02)  # let part of the day's readings get in flight
@@ -113,6 +115,9 @@ async def replay(source, days, limit, folder):
                 if day[-1]["time"] == midnight:
                     await streams["top ten"].current()
                     midnights.append(midnight)
+            # Each key has its own clock, so each needs a later reading without a value to close its windows.
+            closing = [{"station": station, "quantity": quantity} for station, quantity in sorted(keys)]
+            await city.publish_many({**one, "end": True, "time": midnight + 2 * DAY_S} for one in closing)
             last = {"station": LAST, "quantity": "no2", "no2": 2 * limit, "value": 2 * limit}
             await city.publish_many({**last, "time": midnight + later * DAY_S} for later in (3, 6))
             async with asyncio.timeout(120):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cluster.connection_point.delivery.queue.recent import Recent, columns_of, look
+from cluster.folding.skips import Skip
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 
@@ -112,7 +113,11 @@ def _folded(request: Explain, session: Session, now_us: int) -> Document | None:
     found = None if folded is None else folded.explain(request.publisher, request.sequence, now_us)
     if found is None:
         return None
-    return {"state": "folded", "taken_us": found[0], "detail": found[1], "numbers": [request.number]}
+    taken_us, outcome = found
+    facts = {"state": "folded", "taken_us": taken_us, "numbers": [request.number]}
+    if isinstance(outcome, Skip):
+        return facts | {"skipped": outcome.reason, "detail": outcome.detail}
+    return facts | {"detail": outcome}
 
 
 def _notification(request: Explain, recent: Recent, session: Session) -> Document | None:

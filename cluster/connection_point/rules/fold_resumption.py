@@ -115,6 +115,8 @@ def _load(folded: FoldedSubscription[Session], state: MovedFold) -> bool:
     folded.resume(state.status)
     for arrival in state.backlog:
         folded.backlog.add(arrival)
+    for arrival in state.retained:
+        folded.retained.add(arrival)
     try:
         if folded.fold is not None:
             folded.fold.restore(state.fold)

@@ -5,7 +5,7 @@ Delivery is acknowledged to the exit point only after that batch is on disk. So 
 included in the state and dropped as a duplicate, or not included and retransmitted.
 
 Besides the rule's own records (`folding/records.py`), a subscription has a status record, and one record per reading in
-its backlog.
+its backlog and per retained publication that the rule has yet to process.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ import msgspec
 
 from cluster.connection_point.journal import Journal, RemoveFold, SaveFold, SaveListening, Write
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.folded_subscription import FoldedSubscription, FoldStatus
+from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, FoldStatus
 from cluster.folding.records import FoldRecord, FoldRecorder
 from cluster.folding.rows import Arrival
 from cluster.messages.ids import SESSION_MASK
 
-STATUS, BACKLOG = b"s", b"b"
+STATUS, BACKLOG, RETAINED = b"s", b"b", b"v"
 LISTENING_US = 5_000_000
 """How often the connection point records on disk that it is alive, while durable sessions have rules.
 
@@ -54,7 +54,8 @@ class FoldStore:
         """Delete a subscription's stored rule state. Its next change writes the whole state again."""
         if folded.session.durable is not None:
             self._changed.pop(folded, None)
-            folded.recorder, folded.saved_status, folded.saved_places = None, b"", range(0)
+            folded.recorder, folded.saved_status = None, b""
+            folded.backlog.saved = folded.retained.saved = range(0)
             self._journal.write(RemoveFold(folded.session.durable.number, folded.number))
 
     def listens(self, now_us: int) -> None:
@@ -66,16 +67,17 @@ class FoldStore:
     def read(self, folded: FoldedSubscription[Session], records: list[FoldRecord]) -> None:
         """Restore a new subscription's rule state from its stored records. Raises ValueError if they are unreadable."""
         own: list[FoldRecord] = []
-        backlog = folded.backlog
+        backlogs = _backlogs(folded)
         for key, part, data in records:
             if key == STATUS:
                 folded.resume(_status(data))
-            elif key[:1] == BACKLOG:
+            elif (backlog := backlogs.get(key[:1])) is not None:
                 backlog.first = int.from_bytes(key[1:]) - len(backlog.readings)
                 backlog.add(_arrival(data))
             else:
                 own.append((key, part, data))
-        folded.saved_places = range(backlog.first, backlog.first + len(backlog.readings))
+        for one in backlogs.values():
+            one.saved = range(one.first, one.first + len(one.readings))
         if folded.fold is not None:
             folded.recorder = FoldRecorder(folded.fold)
             folded.recorder.read(own)
@@ -101,15 +103,17 @@ def _changes(folded: FoldedSubscription[Session]) -> SaveFold:
     if status != folded.saved_status:
         folded.saved_status = status
         records.append((STATUS, 0, status))
-    backlog, saved = folded.backlog, folded.saved_places
-    if saved or backlog.readings:
-        places = folded.saved_places = range(backlog.first, backlog.first + len(backlog.readings))
-        removed += [_backlog_key(place) for place in range(saved.start, min(saved.stop, places.start))]
-        newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)
-        new = islice(newest_first, places.stop - saved.stop)
-        records += [(_backlog_key(place), 0, _encode(arrival)) for place, arrival in new]
+    for kind, backlog in _backlogs(folded).items():
+        saved = backlog.saved
+        if saved or backlog.readings:
+            places = backlog.saved = range(backlog.first, backlog.first + len(backlog.readings))
+            removed += [kind + place.to_bytes(8) for place in range(saved.start, min(saved.stop, places.start))]
+            newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)
+            new = islice(newest_first, places.stop - saved.stop)
+            records += [(kind + place.to_bytes(8), 0, _encode(arrival)) for place, arrival in new]
     return SaveFold(folded.session.key & SESSION_MASK, folded.number, removed, records)
 
 
-def _backlog_key(place: int) -> bytes:
-    return BACKLOG + place.to_bytes(8)
+def _backlogs(folded: FoldedSubscription[Session]) -> dict[bytes, Backlog]:
+    """Return a subscription's buffers by the first byte of their record keys."""
+    return {BACKLOG: folded.backlog, RETAINED: folded.retained}

@@ -15,21 +15,24 @@ from cluster.folding.keys import Key
 from cluster.folding.query import Query
 from cluster.folding.records import FoldRecorder
 from cluster.folding.rows import Arrival, FoldBudget, size_of
+from cluster.folding.skips import Skip
 
-Taken = deque[tuple[int, int, str, int, int, Key | None]]
-"""A log of recently processed readings: (client, subscription, publisher, sequence, acceptance time, rule key)."""
+Taken = deque[tuple[int, int, str, int, int, Key | Skip | None]]
+"""A log of recent readings: (client, subscription, publisher, sequence, acceptance time, rule key or why skipped)."""
 
 
 class Backlog:
     """A FIFO buffer of the readings that a rule cannot process yet."""
 
-    __slots__ = ("_budget", "dropped", "first", "readings")
+    __slots__ = ("_budget", "dropped", "first", "readings", "saved")
 
     def __init__(self, budget: FoldBudget) -> None:
         self._budget = budget
         self.readings: deque[Arrival] = deque()
         self.first = 0
         """The index of the oldest buffered reading, counting all readings ever added."""
+        self.saved = range(0)
+        """The indexes of the buffered readings that are on disk."""
         self.dropped: Sequences = {}
         """For each publisher, the sequence number of the last reading evicted because the buffer was full."""
 
@@ -77,6 +80,7 @@ class MovedFold(msgspec.Struct, array_like=True):
     status: FoldStatus
     fold: bytes
     backlog: list[Arrival]
+    retained: list[Arrival] = []
 
 
 class _Subscriptions(Protocol):
@@ -107,6 +111,8 @@ class FoldedSubscription(Generic[SessionT]):
     fold: Fold | None
     """The running rule; None once the subscription is closed or the rule has failed."""
     backlog: Backlog
+    retained: Backlog
+    """The retained publications found so far. The rule processes them when all have been found."""
     taken: Taken
     failure: dict[str, Any] | None = None
     """The payload of the `ended` result, if the rule has failed."""
@@ -118,8 +124,6 @@ class FoldedSubscription(Generic[SessionT]):
     """When this rule's next timer is due, in microseconds. Timer heap entries with another time are stale."""
     recorder: FoldRecorder | None = None
     saved_status: bytes = b""
-    saved_places: range = range(0)
-    """The indexes of the backlog readings that are on disk."""
 
     def status(self) -> FoldStatus:
         initial = self.session.subscriptions.serving.get(self.number)
@@ -138,24 +142,29 @@ class FoldedSubscription(Generic[SessionT]):
 
     def moved(self) -> MovedFold:
         """Return the status, rule state and backlog, for migration to another connection point."""
-        return MovedFold(self.status(), b"" if self.fold is None else self.fold.encoded(), list(self.backlog.readings))
+        state = b"" if self.fold is None else self.fold.encoded()
+        return MovedFold(self.status(), state, list(self.backlog.readings), list(self.retained.readings))
 
     def end(self, failure: dict[str, Any] | None = None) -> None:
         if self.fold is not None:
             self.fold.close()
         self.backlog.take()
+        self.retained.take()
         self.fold = self.recorder = None
         self.failure = failure
 
-    def note(self, arrival: Arrival, key: Key | None) -> None:
-        """Log that the rule has processed a reading under this key, for `explain`."""
-        self.taken.append((self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, key))
+    def note(self, arrival: Arrival, outcome: Key | Skip | None) -> None:
+        """Log the key under which the rule has processed a reading, or why it skipped the reading, for `explain`."""
+        place = self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, outcome
+        self.taken.append(place)
 
-    def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, str] | None:
-        """For `kittiwake why`: return when a reading was accepted, and a description of the rule's state for its key.
-        Return None unless the rule processed it recently.
+    def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, Skip | str] | None:
+        """For `kittiwake why`: return when a reading was accepted, and either why the rule skipped it or a description
+        of the rule's state for its key. Return None unless the rule received the reading recently.
         """
-        for client, number, name, its_sequence, time_us, key in reversed(self.taken):
+        for client, number, name, its_sequence, time_us, outcome in reversed(self.taken):
             if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):
-                return time_us, "it has ended" if self.fold is None else self.fold.describe(key, now_us)
+                if isinstance(outcome, Skip):
+                    return time_us, outcome
+                return time_us, self.fold.describe(outcome, now_us) if self.fold and outcome else "it has ended"
         return None

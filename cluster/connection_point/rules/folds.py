@@ -6,7 +6,7 @@ the triggering reading.
 
 All rules share a clock that lags wall-clock time by `folding.grace_ms`, so that in-flight readings still count. The
 clock stops during a recovery, and for one grace period after it. Timers do not fire while a client's queue is full;
-those results are delivered later with their original times.
+those results are delivered later with their original times. When the wall clock is set, every rule is compensated.
 
 The rule state of a durable session is persisted (`fold_store.py`), and survives crashes and migrations
 (`fold_resumption.py`). For other sessions it migrates with the client (`migration/fold_moves.py`), but is lost with the
@@ -17,6 +17,7 @@ permission changes, because their state may hold readings that the user may no l
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any
 
@@ -35,6 +36,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError, RefusedError
+from cluster.folding.clocks import StepDetector
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
@@ -90,6 +92,7 @@ class Folds:
         self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
         """For each session, the memory budgets for its rule state and for its backlogs."""
         self._clock_us = 0
+        self._steps = StepDetector()
         self._stopped_until_us = 0
         """The wall-clock time until which the rules' clock is stopped."""
         self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
@@ -133,6 +136,7 @@ class Folds:
 
     def begin(self, session: Session, number: int, filter: str, query: Query | None) -> FoldedSubscription[Session]:
         """Register a subscription with empty rule state. If `query` is None, no rule runs."""
+        self._follow_wall_clock()
         if session.connection is not None:
             if self.away_since_us:
                 self._end_pause()  # do this first, because the outage must not affect the new rule
@@ -146,7 +150,8 @@ class Folds:
             self._fold_under(session)
         for_rows, for_backlog = self._budgets[session.key]
         fold = None if query is None else Fold(query, self._clock.time_us, self._limits, for_rows, session.context)
-        folded = FoldedSubscription(session, number, filter, query, fold, Backlog(for_backlog), self._taken)
+        backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
+        folded = FoldedSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
         session.folds[number] = folded
         self._count += 1
         self.store.count += session.durable is not None
@@ -157,10 +162,13 @@ class Folds:
     def restart(self, former: FoldedSubscription[Session]) -> FoldedSubscription[Session]:
         """Discard a subscription's rule state, notify the client, and return the replacement subscription object."""
         session = former.session
-        waiting = former.backlog.take()
+        waiting, retained = former.backlog.take(), former.retained.take()
         self.close(session, former.number)
         folded = self.begin(session, former.number, former.filter, former.query)
         folded.awaits_valid, folded.awaits_state = former.awaits_valid, former.awaits_state
+        for one in retained:
+            if session.permission.admits(one.payload):
+                folded.retained.add(one)
         if folded.awaits_state:
             folded.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
         else:
@@ -244,6 +252,7 @@ class Folds:
     def take(self, session: Session, chunk: Chunk) -> tuple[Chunk, Chunk | None]:
         """Feed a batch of notifications to their rules. Return the notifications without a rule, and the results."""
         folds = session.folds
+        self._follow_wall_clock()
         numbers = columns.unpack(UINT32, chunk.numbers)
         plain = [number not in folds for number in numbers]
         if all(plain):
@@ -276,22 +285,32 @@ class Folds:
         return rest, joined(results) if results else None
 
     def take_valid(self, session: Session, number: int, publications: list[ValidPublication], *, last: bool) -> None:
-        """Feed retained publications to a new subscription's rule. After the last batch, process the buffered live
-        ones.
+        """Collect the retained publications for a new subscription's rule, which arrive sorted by publisher.
+
+        After the last batch, or when they exceed the client's memory limit, the rule processes them in time order.
+        The buffered live readings follow.
         """
         folded = session.folds[number]
         self.store.changed(folded)
-        results: list[RuleResult] = []
         for one in publications:
-            arrival = Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload)
-            results += self._take(folded, arrival, _attributes.decode(one.payload))
-        if results:
-            for each in results:
-                each.late = False  # retained publications predate the rule's clock, so they are not late
-            self._push(session, number, results, initial=True)
+            folded.retained.add(Arrival(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
+        if last or not folded.awaits_valid or not folded.retained.has_capacity:
+            self._take_retained(folded)
         if last:
             folded.awaits_valid = False
             self.take_all(folded, folded.backlog.take())
+
+    def _take_retained(self, folded: FoldedSubscription[Session]) -> None:
+        arrivals = folded.retained.take()
+        if folded.fold is None:
+            return
+        results: list[RuleResult] = []
+        for one in sorted(arrivals, key=folded.fold.time_of):
+            results += self._take(folded, one, _attributes.decode(one.payload), is_retained=True)
+        if results:
+            for each in results:
+                each.late = False  # retained publications predate the rule's clock, so they are not late
+            self._push(folded.session, folded.number, results, initial=True)
 
     def take_all(self, folded: FoldedSubscription[Session], arrivals: list[Arrival]) -> None:
         """Feed buffered readings to a rule, and queue its results for the client."""
@@ -322,11 +341,17 @@ class Folds:
             # Retained publications are arriving too slowly because the client is not reading. Give up ordering instead
             # of dropping readings.
             folded.awaits_valid = False
+            self._take_retained(folded)
             return self._fold_all(folded, backlog.take())
         return []
 
     def _take(
-        self, folded: FoldedSubscription[Session], arrival: Arrival, attributes: dict[str, Any]
+        self,
+        folded: FoldedSubscription[Session],
+        arrival: Arrival,
+        attributes: dict[str, Any],
+        *,
+        is_retained: bool = False,
     ) -> list[RuleResult]:
         fold = folded.fold
         if fold is None:
@@ -334,20 +359,45 @@ class Folds:
         if self.away_since_us:
             self._end_pause()
         self._counters["folded"] += 1
+        now_us = self._clock.time_us
+        if fold.query.at is None:
+            now_us += CLOCKS_US
+        elif is_retained:
+            now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
         try:
-            found = fold.take(arrival, attributes, self._clock.time_us + CLOCKS_US)
+            found = fold.take(arrival, attributes, now_us)
         except RefusedError as error:
             folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(folded)
             self.store.changed(folded)
             return [RuleResult("ended", self._clock.time_us, number=fold.emitted + 1, values=folded.failure)]
-        folded.note(arrival, fold.last_key)
+        folded.note(arrival, fold.skips.latest or fold.last_key)
         self.schedule(folded)
         return found
 
     # Time ------------------------------------------------------------------------------------------------------------
 
+    def _follow_wall_clock(self) -> None:
+        """Compensate all rules if the wall clock has been set since the last call."""
+        step_us = self._steps.step_us(self._clock.time_us, self._clock.now_ms)
+        if not step_us:
+            return
+        self._clock_us = min(self._clock_us, self._clock.time_us - self._grace_us)
+        self._stopped_until_us = min(self._stopped_until_us + step_us, self._clock.time_us + self._grace_us)
+        if self.away_since_us:
+            return  # the step counts as part of the outage
+        for folded in self._running():
+            assert folded.fold is not None, "it is running"
+            folded.fold.step(step_us)
+            self.store.changed(folded)
+            self.schedule(folded)
+
+    def _running(self) -> Iterator[FoldedSubscription[Session]]:
+        for session in self._table.sessions.values():
+            yield from (folded for folded in session.folds.values() if folded.fold is not None)
+
     def tick(self) -> None:
+        self._follow_wall_clock()
         if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self._grace_us
         elif self.away_since_us:
@@ -372,6 +422,8 @@ class Folds:
                 results = folded.fold.advance(self._clock_us)
                 if results:
                     self._push(folded.session, folded.number, results)
+            else:
+                folded.fold.hold(self._clock.time_us)
         for folded in seen:
             self.schedule(folded)
 
@@ -380,12 +432,12 @@ class Folds:
         begin_us, self.away_since_us = self.away_since_us, 0
         self.store.listens(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self._grace_us
-        for session in self._table.sessions.values():
-            for folded in session.folds.values():
-                if folded.fold is not None and folded.recorder is not None:
-                    folded.fold.pause(begin_us, self._clock.time_us)
-                    folded.recorder.drop_steps()
-                    self.store.changed(folded)
+        for folded in self._running():
+            if folded.fold is not None and folded.recorder is not None:
+                folded.fold.pause(begin_us, self._clock.time_us)
+                folded.recorder.drop_steps()
+                self.store.changed(folded)
+                self.schedule(folded)
 
     def schedule(self, folded: FoldedSubscription[Session]) -> None:
         if folded.fold is None:

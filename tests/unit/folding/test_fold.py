@@ -41,7 +41,7 @@ def test_a_time_ahead_of_the_clock_counts_as_now() -> None:
 
 
 def test_readings_with_times_of_their_own() -> None:
-    """The latest timestamp drives the clock. Readings with no valid timestamp, or one a day ahead, are skipped."""
+    """Readings with no valid timestamp, or one a day ahead, are skipped."""
     fold = Fold(parse_query("when x > 1 per all at t"), 0)
     now = 1000 * SECOND
     told = []
@@ -49,16 +49,16 @@ def test_readings_with_times_of_their_own() -> None:
         attributes = {"x": 2 if time != 9 else 0, "t": time}
         told += fold.take(arrival_of(number, 1000, attributes), attributes, now)
     assert changes(told) == ["entered 5", "left 9"]
-    assert fold.keyless == 3
-    assert fold.clock_us == 9 * SECOND
+    assert [one[:2] for one in fold.skips.take()] == [("future", 1), ("no_time", 2)]
 
 
-@pytest.mark.parametrize("time", [-1e308, 1e308, -1e18, -(2**63), 2**64 - 1, float("nan"), float("-inf"), True])
+@pytest.mark.parametrize("time", [-1e308, 1e308, -1e20, -(10**11) + 1, 2**64 - 1, float("nan"), float("-inf"), True])
 def test_a_time_that_can_be_none_is_not_taken(time: float) -> None:
     fold = Fold(parse_query("when x > 1 per all at t"), 0)
     attributes = {"x": 2, "t": time}
     assert fold.take(arrival_of(0, 1000, attributes), attributes, 1000 * SECOND) == []
-    assert (fold.keyless, fold.clock_us) == (1, 0)
+    assert fold.skips.latest.reason == "no_time"
+    assert not fold.clocks
 
 
 def test_keys_beyond_the_limit_are_told_once_and_known_ones_stay_exact() -> None:

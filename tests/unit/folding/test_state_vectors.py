@@ -193,5 +193,5 @@ def test_readings_of_one_moment_are_merged_in_either_order(temps: tuple[int, int
 
 
 def test_a_reading_behind_the_clock_is_taken_and_flagged_late() -> None:
-    told = play("only x > 0 ordered at x late 3s", [(100, {"x": time}) for time in (7, 5, 9, 4, 20)])
+    told = play("only x > 0 ordered at x late 3s", [(100, {"x": time}) for time in (7, 5, 9, 4, 20)], until=100)
     assert [(one.at_us / SECOND, one.late) for one in told] == [(5, False), (4, True), (7, False), (9, False)]

@@ -1,0 +1,351 @@
+"""Runs a rule on the timestamps in its readings (`at`), with a separate clock for each key.
+
+A key's results depend only on that key's readings and on elapsed time. Its *watermark* is
+
+    the key's newest timestamp  -  `late`  +  the rule time since that timestamp arrived
+
+Timers fire, and buffered readings are processed in time order, when the watermark reaches them. The watermark is not
+monotonic: after a silence, a backfill takes it back to the backfilled readings. The key's processed time is monotonic.
+
+The hard case is a timestamp far from the expected one, which may be a backfill, a replay, one corrupt reading or a
+reset clock. Such a reading is skipped if it is too old or in the future. If the following readings agree with it and
+advance in real time, the device's clock has been set, and the key continues with a correction. docs/reference/
+event-time.md defines the behaviour.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Mapping
+from heapq import heapify, heappop, heappush
+from typing import Any
+
+import msgspec
+
+from cluster.folding.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN, KeyClock
+from cluster.folding.keys import Key
+from cluster.folding.lexer import SECOND
+from cluster.folding.needs import SKEW_US, reach_us
+from cluster.folding.query import Query
+from cluster.folding.rows import Arrival, RuleResult, seconds_text, size_of
+from cluster.folding.skips import value_text
+from cluster.folding.table import RowTable
+from cluster.folding.windows import NEVER
+from cluster.timestamps import unambiguous_seconds_at
+
+FARTHEST_S = 10**10
+"""The largest distance from 1970 at which a timestamp is valid (317 years)."""
+LIVE_US = 86_400 * SECOND
+"""A key whose time is further than this behind the broker's is taken for a replay, unless it advances in real time."""
+CLOCK_SIZE, BUFFERED_SIZE = 450, 120
+"""Estimated memory in bytes of a key's clock, and of a reading's entry in the key's buffer."""
+
+Buffered = tuple[int, str, int, int, Arrival, bool]
+"""A buffered reading: its time, publisher, instance and sequence, the reading, and whether it has a usable value."""
+
+_attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
+
+
+def timestamp_us(value: Any) -> int | None:
+    """Return an attribute's value as a time in microseconds since 1970, or None if it is not a valid time."""
+    seconds = unambiguous_seconds_at(value)
+    return round(seconds * SECOND) if seconds is not None and abs(seconds) < FARTHEST_S else None
+
+
+class EventTime:
+    """The clocks and reorder buffers of the keys of one rule with `at`."""
+
+    def __init__(self, query: Query, table: RowTable) -> None:
+        assert query.at is not None
+        self._attribute = query.at
+        self._table = table
+        self._rule = table.rule
+        self._late_us = query.late or 0
+        self._reach_us = reach_us(query)
+        self._is_ordered = query.ordered
+        self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock
+        self._is_stateless = query.rule == "only" and self._reach_us == NEVER
+        self._buffers = query.ordered or (self._late_us > 0 and not self._is_periodic)
+        self._watches_gaps = query.rule in ("when", "silent")
+        self.clocks: dict[Key, KeyClock] = {}
+        self._waiting: dict[Key, list[Buffered]] = {}
+        self._spare: OrderedDict[Key, None] = OrderedDict()
+        """The keys that have only a clock, least recently used first. They give way when memory is short."""
+        self._inherited: list[tuple[int, Key]] = []
+        """A heap of (next timer, key) for the keys that still follow the single clock of a stored rule."""
+
+    # Readings ------------------------------------------------------------------------------------------------------
+
+    def take(
+        self, key: Key, arrival: Arrival, attributes: dict[str, Any], now_us: int, wall_us: int, *, is_usable: bool
+    ) -> list[RuleResult]:
+        """Process or buffer a reading that arrives at the rule time `now_us`, and return the results."""
+        own_us = timestamp_us(attributes.get(self._attribute))
+        clock = self.clocks.get(key)
+        if own_us is None:
+            self._table.skips.add("no_time", f"{value_text(self._attribute, attributes)}, but 'at' needs a time")
+            if clock is not None:
+                self._hear(key, clock, now_us)
+            return []
+        results = self._follow(key, own_us) if self._inherited and own_us < wall_us - LIVE_US else []
+        self._spare.pop(key, None)
+        self._trim()
+        clock = self.clocks.get(key) or self.add(key, KeyClock(wall_us, now_us, ASSUMED))
+        at_us = self._place(clock, own_us, attributes, now_us, wall_us)
+        if at_us is None:
+            self._hear(key, clock, now_us)
+        else:
+            results += self._accept(key, clock, at_us, arrival, now_us, wall_us)
+            results += self._enter(key, clock, at_us, arrival, attributes, now_us, is_usable)
+        self._settle(key)
+        return results
+
+    def _place(self, clock: KeyClock, own_us: int, attributes: dict[str, Any], now_us: int, wall_us: int) -> int | None:
+        """Return a reading's time on its key's timeline, or None after counting the reading as skipped."""
+        expected_us = wall_us if clock.origin == ASSUMED else clock.expected_us(now_us) + clock.excused_us
+        at_us = clock.corrected_us(own_us, expected_us) if clock.shift_us else own_us
+        is_future = at_us > max(wall_us, expected_us) + SKEW_US
+        is_stale = (self._rule.period_end(at_us) - 1 if self._is_periodic else at_us) < clock.done_us
+        if is_future or (is_stale and not self._is_stateless):
+            if clock.confirms(own_us, now_us):
+                clock.shift_us, clock.suspect = expected_us - own_us, None
+                return expected_us
+            if is_future:
+                reason, problem = "future", f"{seconds_text(at_us - wall_us)} ahead of the broker's clock"
+            elif self._is_periodic:
+                reason, problem = "late", "in a period that has already closed; a longer 'late' keeps periods open"
+            elif clock.done_us - at_us > self._reach_us:
+                behind = seconds_text(clock.done_us - at_us)
+                reason, problem = "late", f"{behind} before a reading of its key that was already processed"
+            else:
+                return at_us
+            self._table.skips.add(reason, f"{value_text(self._attribute, attributes)}, {problem}")
+            return None
+        clock.shift_us, clock.suspect = at_us - own_us, None
+        return at_us
+
+    def _accept(
+        self, key: Key, clock: KeyClock, at_us: int, arrival: Arrival, now_us: int, wall_us: int
+    ) -> list[RuleResult]:
+        """Move the key's clock to a reading's time. Return the results that a change of timeline causes."""
+        results: list[RuleResult] = []
+        row = self._table.rows.get(key)
+        if clock.origin == ASSUMED and row is not None:
+            # The key is listed in `expect`, and has been watched on the broker's clock until now.
+            results = [RuleResult("back", at_us, arrival, since_us=one.since_us) for one in self._rule.current(row)]
+            self._table.keyed(key, results)
+            self._table.remove(key)
+            self._table.keep(key, row := self._rule.new(at_us))
+            self._rule.expect(row)
+            clock.time_us = at_us
+        elif clock.origin == OWN and self._watches_gaps:
+            leap_us = at_us - clock.expected_us(now_us)
+            was_set = clock.newest_us < EARLIEST_US <= at_us or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
+            if leap_us > JITTER_US and was_set:
+                results = self._advance(key, clock, clock.newest_us)
+                clock.gap = clock.newest_us, leap_us
+                if key in self._table.rows and self._rule.postpone(self._table.rows[key], leap_us):
+                    self._table.rewrite(key)
+        if clock.origin != OWN or at_us > clock.newest_us:
+            clock.advance(at_us, now_us)
+        elif at_us == clock.newest_us:
+            self._hear(key, clock, now_us)
+        return results
+
+    def _enter(
+        self,
+        key: Key,
+        clock: KeyClock,
+        at_us: int,
+        arrival: Arrival,
+        attributes: dict[str, Any],
+        now_us: int,
+        is_usable: bool,
+    ) -> list[RuleResult]:
+        """Buffer a reading until the watermark reaches it, or process it now."""
+        watermark_us = clock.newest_us - self._late_us
+        is_newest = at_us == clock.newest_us
+        if is_newest and now_us - clock.arrived_us > SKEW_US and not (self._is_periodic or self._is_stateless):
+            at_us = clock.expected_us(now_us)  # the device's clock has stopped
+            watermark_us = at_us - self._late_us
+        results: list[RuleResult] = []
+        if not self._buffers or at_us < watermark_us:
+            results += self._apply(key, clock, at_us, arrival, attributes, at_us < watermark_us, is_usable)
+        else:
+            self.buffer(key, at_us, arrival, is_usable)
+            if not self._is_ordered and (self._is_stateless or (is_newest and self._is_urgent(key, attributes))):
+                results += self._advance(key, clock, at_us)
+            while key in self._waiting and not self._table.budget.has_capacity:
+                results += self._release(key, clock)
+        return results + self._advance(key, clock, watermark_us)
+
+    def _is_urgent(self, key: Key, attributes: dict[str, Any]) -> bool:
+        return self._rule.is_urgent(self._table.rows.get(key), attributes)
+
+    def _apply(
+        self,
+        key: Key,
+        clock: KeyClock,
+        own_us: int,
+        arrival: Arrival,
+        attributes: dict[str, Any],
+        is_late: bool,
+        is_usable: bool,
+    ) -> list[RuleResult]:
+        at_us, fire_until_us = own_us, -NEVER
+        if not self._is_periodic:
+            if is_usable:
+                clock.done_us = max(clock.done_us, min(own_us, clock.newest_us))
+            if not self._is_stateless:
+                at_us = clock.time_us = max(own_us, clock.time_us)
+            fire_until_us = clock.fire_until_us(at_us)
+            if clock.gap is not None and at_us >= sum(clock.gap):
+                clock.gap = None
+        is_late = is_late or at_us > own_us
+        return self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
+
+    def _hear(self, key: Key, clock: KeyClock, now_us: int) -> None:
+        """Treat a reading that does not advance its key's clock as a sign of life, which prevents a false "silent"."""
+        row = self._table.rows.get(key)
+        if row is not None and now_us - clock.arrived_us >= SECOND and self._rule.hear(row, clock.expected_us(now_us)):
+            self._table.rewrite(key)
+
+    # Time ----------------------------------------------------------------------------------------------------------
+
+    def due_us(self, key: Key) -> int:
+        """Return the rule time at which the key's watermark reaches its next timer or buffered reading, or NEVER."""
+        clock = self.clocks.get(key)
+        next_us = NEVER if clock is None else self._next_us(key, clock)
+        if clock is None or next_us == NEVER:
+            return NEVER
+        return next_us + self._late_us - clock.newest_us + clock.arrived_us
+
+    def advance(self, key: Key, now_us: int) -> list[RuleResult]:
+        """Process what the watermark of an idle key has reached at the rule time `now_us`."""
+        clock = self.clocks[key]
+        results = self._advance(key, clock, clock.expected_us(now_us) - self._late_us)
+        self._settle(key)
+        return results
+
+    def _next_us(self, key: Key, clock: KeyClock) -> int:
+        row, waiting = self._table.rows.get(key), self._waiting.get(key)
+        timer_us = NEVER if row is None else row.due_us
+        return timer_us if not waiting or timer_us <= clock.fire_until_us(waiting[0][0]) else waiting[0][0]
+
+    def _advance(self, key: Key, clock: KeyClock, until_us: int) -> list[RuleResult]:
+        """Process the key's buffered readings and timers up to `until_us`, in time order."""
+        results: list[RuleResult] = []
+        while (next_us := self._next_us(key, clock)) <= until_us:
+            if key in self._waiting and self._waiting[key][0][0] == next_us:
+                results += self._release(key, clock)
+            else:
+                clock.time_us = max(clock.time_us, next_us)
+                results += self._table.fire(key)
+        if self._is_periodic:
+            clock.done_us = max(clock.done_us, clock.time_us, min(until_us, clock.newest_us - self._late_us))
+        return results
+
+    def outage(self, length_us: int, wall_us: int, now_us: int) -> None:
+        """Excuse the gap that an outage, which began at `wall_us`, leaves in the timestamps of each live key."""
+        for key, clock in self.clocks.items():
+            clock.arrived_us = min(clock.arrived_us, now_us)
+            is_live = clock.is_live or clock.excused_us or wall_us - clock.expected_us(now_us) < LIVE_US
+            if is_live and self._watches_gaps and clock.origin != ASSUMED:
+                clock.gap, clock.is_live = (clock.newest_us, clock.excused_us + length_us), False
+            self._changed(key)
+
+    def _follow(self, key: Key, own_us: int) -> list[RuleResult]:
+        """Let a replayed reading advance the keys that still share one clock, as it did when their state was stored."""
+        results: list[RuleResult] = []
+        while self._inherited and self._inherited[0][0] <= own_us - self._late_us:
+            next_us, other = heappop(self._inherited)
+            clock = self.clocks.get(other)
+            if clock is not None and clock.origin == INHERITED and other != key:
+                results += self._advance(other, clock, next_us)
+                heappush(self._inherited, (self._next_us(other, clock), other))
+                self._settle(other)
+        return results
+
+    def time_of(self, key: Key, now_us: int) -> int:
+        """Return the key's event time at the rule time `now_us`."""
+        clock = self.clocks.get(key)
+        return now_us if clock is None else clock.expected_us(now_us)
+
+    # Buffers and clocks --------------------------------------------------------------------------------------------
+
+    def buffer(self, key: Key, at_us: int, arrival: Arrival, is_usable: bool) -> None:
+        place = at_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, is_usable
+        heappush(self._waiting.setdefault(key, []), place)
+        self._table.charge(BUFFERED_SIZE + size_of(arrival))
+        if self._table.changes is not None:
+            self._table.changes.waiting[arrival] = at_us
+
+    def _release(self, key: Key, clock: KeyClock) -> list[RuleResult]:
+        at_us, _, _, _, arrival, is_usable = self._pop(key)
+        return self._apply(key, clock, at_us, arrival, _attributes(arrival.payload), False, is_usable)
+
+    def _pop(self, key: Key) -> Buffered:
+        waiting = self._waiting[key]
+        oldest = heappop(waiting)
+        if not waiting:
+            del self._waiting[key]
+        self._table.charge(-BUFFERED_SIZE - size_of(oldest[4]))
+        if self._table.changes is not None:
+            self._table.changes.waiting[oldest[4]] = None
+        return oldest
+
+    def buffered(self, key: Key) -> int:
+        """Return the number of a key's readings that wait for its watermark."""
+        return len(self._waiting.get(key, ()))
+
+    def waiting(self) -> Iterator[Buffered]:
+        """Yield the buffered readings of all keys."""
+        for waiting in self._waiting.values():
+            yield from waiting
+
+    def add(self, key: Key, clock: KeyClock) -> KeyClock:
+        self.clocks[key] = clock
+        self._table.charge(CLOCK_SIZE + len(key))
+        self._changed(key)
+        return clock
+
+    def remove(self, key: Key) -> None:
+        """Delete a key's clock and buffered readings, if it has any."""
+        while key in self._waiting:
+            self._pop(key)
+        if self.clocks.pop(key, None) is not None:
+            self._spare.pop(key, None)
+            self._table.charge(-CLOCK_SIZE - len(key))
+            self._changed(key)
+
+    def _settle(self, key: Key) -> None:
+        self._changed(key)
+        if key not in self._table.rows and key not in self._waiting:
+            self._spare[key] = None
+
+    def _trim(self) -> None:
+        while self._spare and (len(self._spare) >= self._table.limits.keys or not self._table.budget.has_capacity):
+            self.remove(next(iter(self._spare)))
+
+    def _changed(self, key: Key) -> None:
+        if self._table.changes is not None:
+            self._table.changes.clocks[key] = None
+
+    def resume(self, clocks: Mapping[Key, KeyClock]) -> None:
+        """Load stored clocks. The rows and buffered readings must be loaded already."""
+        for key, clock in clocks.items():
+            self.add(key, clock)
+            self._settle(key)
+        self._inherited = [(self._next_us(key, one), key) for key, one in clocks.items() if one.origin == INHERITED]
+        heapify(self._inherited)
+
+    def inherited_clocks(self, keys: Iterable[Key], watermark_us: int, now_us: int) -> dict[Key, KeyClock]:
+        """Return clocks for the keys of state in format 1, where all keys had the one watermark `watermark_us`."""
+        clocks = {}
+        for key in keys:
+            row = self._table.rows.get(key)
+            clock = clocks[key] = KeyClock(watermark_us + self._late_us, now_us, INHERITED)
+            if row is not None and not self._is_periodic:
+                clock.time_us = row.time_us
+                clock.newest_us = max(clock.newest_us, row.time_us)
+        return clocks
