@@ -6,6 +6,7 @@ import atexit
 import gc
 import os
 import shutil
+import sys
 import tempfile
 
 import pytest
@@ -13,6 +14,7 @@ from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
 from actors.launch import prepare_environment
+from bench.common import environment
 
 pytest_plugins = ["tests.selection"]
 
@@ -23,6 +25,14 @@ os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp(prefix="kittiwake-tests-")
 atexit.register(shutil.rmtree, os.environ["XDG_STATE_HOME"], ignore_errors=True)
 for _name in ("KITTIWAKE_CONFIG", "KITTIWAKE_URL"):
     os.environ.pop(_name, None)
+
+# Many container images set this variable. Each of the several hundred subprocesses would then compile all its imports,
+# and start two to three times slower.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
+
+# Every benchmark run would otherwise spend most of a second on measuring the machine's scheduling jitter.
+environment.PIECES = 10
 
 SERIAL = ("tests/live/", "tests/spark/")
 """Folders whose tests start Ray or Spark. Each test can occupy every core, so one process runs them all, in order."""

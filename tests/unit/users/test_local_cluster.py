@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 from pathlib import Path
 
 import pytest
@@ -49,16 +51,19 @@ async def test_who_asks_for_the_client_id_of_others_gets_nothing_and_takes_nothi
         async with live, durable, cluster.connect("o/x", user="o") as publisher:
             streams = [await client.subscribe("n >= 0") for client in (live, durable)]
             await publisher.publish({"n": 0}, valid_for=60)
-            for connection_point in (0, 1):
-                for client_id in ("o/live", "o/durable", "o"):
-                    for more in ({}, {"durable": True}):
-                        stranger = cluster.connect(
-                            client_id, user="maria", connection_point=connection_point, reconnect=False, **more
-                        )
-                        with pytest.raises(ConnectionLostError, match="user 'maria' may use the client ids") as raised:
-                            await stranger
-                        assert raised.value.code == "client_id"
-                        await stranger.close(end_session=True)
+
+            async def refused(connection_point, client_id, is_durable):
+                stranger = cluster.connect(
+                    client_id, user="maria", connection_point=connection_point, reconnect=False, durable=is_durable
+                )
+                with pytest.raises(ConnectionLostError, match="user 'maria' may use the client ids") as raised:
+                    await stranger
+                assert raised.value.code == "client_id"
+                await stranger.close(end_session=True)
+
+            # The attempts run concurrently, because the broker delays each refusal by a second.
+            attempts = itertools.product((0, 1), ("o/live", "o/durable", "o"), (False, True))
+            await asyncio.gather(*itertools.starmap(refused, attempts))
             async with cluster.connect("maria/1", user="maria") as stranger:
                 await stranger.unpublish(1, instance="any")
             late = await publisher.subscribe("n == 0", initial="valid")

@@ -11,12 +11,14 @@ import pytest
 from cluster.client import Client, Policy, Subscription
 from cluster.config import Config, Durable
 from cluster.errors import ConfigError, ConnectionLostError, RefusedError, SessionError
-from cluster.messages import CONNECTION_POINT, Peer
+from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Died, Peer
 from cluster.testing import LocalCluster
 from tests.unit.conversation import conversation
 
 HOME = Peer(CONNECTION_POINT, 0)
-QUICK: dict[str, Any] = {"backoff_s": (0.0, 0.01)}
+QUICK: dict[str, Any] = {"backoff_s": (0.001, 0.01)}
+OUTAGE_S = 0.1
+"""How long after a crash the coordinator learns of it. Clients fail to reconnect several times meanwhile."""
 
 
 def durable(local: LocalCluster, client_id: str = "lab", **options: Any) -> Client:
@@ -32,7 +34,15 @@ def cut(local: LocalCluster, client: Client) -> None:
 
 
 def crash(local: LocalCluster, peer: Peer) -> None:
-    """Kill a connection point and close its sockets."""
+    """Kill a connection point and close its sockets. The death is then reported to the coordinator, as Ray does."""
+    died = Died(peer, local._assembly.incarnations[peer], "killed by the test")
+
+    def report() -> None:
+        if not local._closed:
+            local._assembly.feed(COORDINATOR_PEER, died)
+            local._schedule()
+
+    asyncio.get_running_loop().call_later(OUTAGE_S, report)
     for key in [key for key in local._sockets if key[0] == peer]:
         local._sockets[key].cut()
     local._assembly.crash(peer)
