@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from websockets.datastructures import MultipleValuesError
+from websockets.exceptions import NegotiationError
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Request, Response
 from websockets.protocol import State
@@ -18,12 +19,20 @@ from websockets.typing import Subprotocol
 
 from cluster.loopback import is_loopback
 
-PATH = "/mqtt"
+SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 FIRST_BYTES = 64 << 10
 """Maximum message size until the broker's first reply. A message is buffered until it is complete."""
 
 log = logging.getLogger("kittiwake.websocket")
 log.setLevel(logging.CRITICAL)  # the library logs every connection, and a traceback for each failed one
+
+
+def _subprotocol(_: ServerProtocol, offered: Sequence[Subprotocol]) -> Subprotocol | None:
+    """Choose the first MQTT subprotocol that the client offers. A client may also offer none at all."""
+    chosen = next((one for one in offered if one in SUBPROTOCOLS), None)
+    if offered and chosen is None:
+        raise NegotiationError(f"the subprotocol must be {' or '.join(SUBPROTOCOLS)}")
+    return chosen
 
 
 class WebSocket:
@@ -33,8 +42,16 @@ class WebSocket:
         self._origins = origins
         self._message_bytes = message_bytes
         self._is_local = is_local
-        self._frames = ServerProtocol(subprotocols=[Subprotocol("mqtt")], max_size=FIRST_BYTES, logger=log)
+        self._frames = ServerProtocol(select_subprotocol=_subprotocol, max_size=FIRST_BYTES, logger=log)
         self.is_over = False
+        self._refusal = ""
+
+    @property
+    def refusal(self) -> str:
+        """Why the broker has ended the WebSocket, for the log; "" if the client did nothing wrong."""
+        frames = self._frames
+        is_violation = frames.parser_exc is not None and not isinstance(frames.parser_exc, EOFError)
+        return self._refusal or str(frames.handshake_exc or (frames.parser_exc if is_violation else ""))
 
     def received(self, data: bytes) -> bytes:
         """Process bytes from the socket, and return the MQTT bytes that they carry."""
@@ -44,7 +61,8 @@ class WebSocket:
             if isinstance(event, Request):
                 self._frames.send_response(self._response(event))
             elif isinstance(event, Frame) and event.opcode is Opcode.TEXT:
-                self._frames.fail(CloseCode.UNSUPPORTED_DATA, "MQTT takes binary messages")
+                self._refusal = "MQTT takes binary messages"
+                self._frames.fail(CloseCode.UNSUPPORTED_DATA, self._refusal)
                 break
             elif isinstance(event, Frame) and event.opcode in (Opcode.BINARY, Opcode.CONT):
                 found.append(event.data)
@@ -67,15 +85,17 @@ class WebSocket:
         return b"".join(writes)
 
     def _response(self, request: Request) -> Response:
-        if request.path.partition("?")[0] != PATH:
-            return self._frames.reject(404, f"MQTT is at {PATH}\n")
         try:
             origin, host = request.headers.get("Origin"), request.headers.get("Host", "")
         except MultipleValuesError:
-            return self._frames.reject(400, "Origin or Host is given twice\n")
+            return self._reject(400, "Origin or Host is given twice")
         if origin is not None and not self._may_connect(origin, host):
-            return self._frames.reject(403, f"pages of {origin} may not connect; mqtt.origins names those that may\n")
+            return self._reject(403, f"pages of {origin} may not connect; mqtt.origins names those that may")
         return self._frames.accept(request)
+
+    def _reject(self, status: int, reason: str) -> Response:
+        self._refusal = reason
+        return self._frames.reject(status, f"{reason}\n")
 
     def _may_connect(self, origin: str, host: str) -> bool:
         """Return whether the origin is listed in `mqtt.origins`, or has the same host as the request.

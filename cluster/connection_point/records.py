@@ -57,6 +57,8 @@ class Connection:
     client_name: str = ""
     """The client id without its user prefix. Empty before the login, and in a cluster without users."""
     is_anonymous: bool = False
+    client_id: str = ""
+    """The client id for the log; "" before the client has sent one."""
     is_authenticating: bool = False
     """The credentials are being checked, or their refusal is being delayed. Frames wait meanwhile."""
     permission: Permission = EVERYTHING_ALLOWED
@@ -247,6 +249,8 @@ class Session:
     knows_shared_rules: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
     """The arguments of a deferred Welcome frame, sent once the login is on disk and the matchers are up to date."""
+    ends_with_connection: bool = False
+    """Whether an MQTT client has set a session expiry interval of 0, so that its next connection starts clean."""
     context: dict[str, Scalar] = field(default_factory=dict)
     """The client's values for `$name` variables. Update it in place: rules and `durable` share this dict."""
     context_filters: ContextFilters | None = None

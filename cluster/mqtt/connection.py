@@ -26,6 +26,7 @@ from typing import Final
 import msgspec
 
 from cluster.mqtt import link as link_limits
+from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.mqtt.delivering import RECEIVE_WINDOW, Delivering
 from cluster.mqtt.encoding import encode_refusal
 from cluster.mqtt.exchanges import IN_FLIGHT_MAX, Exchanges
@@ -99,6 +100,7 @@ _BYES = {
     "taken_over": Reason.SESSION_TAKEN_OVER,
     "moved": Reason.SESSION_TAKEN_OVER,
     "slow": Reason.QUOTA_EXCEEDED,
+    "durable": Reason.QUOTA_EXCEEDED,
     "shutdown": Reason.SERVER_SHUTTING_DOWN,
     "redirect": Reason.SERVER_UNAVAILABLE,
     "unavailable": Reason.SERVER_UNAVAILABLE,
@@ -173,13 +175,15 @@ class MqttConnection:
         """The session expiry interval; 0 ends the session with the connection."""
         self._heard: TickTime | None = None
         """The first timer event after the client last sent data, from which its keep-alive is measured."""
-        self._partial_ms: int | None = None
-        """When the timer first found a partly received packet in the buffer, or None if there is none."""
+
+    @property
+    def is_logged_in(self) -> bool:
+        return self._is_in
 
     @property
     def waits_to_publish(self) -> bool:
-        """Whether the client is logged in and has packets that wait to be handled."""
-        return self._is_in and bool(self._waiting)
+        """Whether packets wait for the login or for flow control. They are handled even if the socket closes."""
+        return bool(self._waiting) and not self.link.is_over
 
     @property
     def is_behind(self) -> bool:
@@ -200,21 +204,17 @@ class MqttConnection:
         if link.is_over:
             return True
         was_idle = self._is_idle
-        publishing = self._publishing
-        plain = was_idle and publishing.in_flight < link_limits.RECEIVE_MAXIMUM and self._plain.read(data, link.version)
-        if plain and publishing.publish(plain[0], plain[1]):
+        plain = was_idle and self._plain.read(data, link.version)
+        if plain and self._publishing.publish(plain[0], plain[1]):
             return False
-        packets = self._reader.feed(data)
-        for packet in packets:
+        for packet in self._reader.feed(data):
             if isinstance(packet, PingreqPacket) and self._is_in:
                 self.link.write(PingrespPacket())
             else:
                 self._waiting.append(packet)
                 self._has_answers |= type(packet) in _ANSWERS
-        if packets or not self._reader.pending:
-            self._partial_ms = None
         self._work()
-        return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client)
+        return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client or link.to_log)
 
     def _work(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
@@ -259,8 +259,9 @@ class MqttConnection:
     def _break(self, broken: BrokenStream) -> None:
         """Close the connection after a protocol violation."""
         link = self.link
+        link.log("connection closed" if self._is_in else "connection refused", broken.text)
         if self._is_in:
-            link.end(broken.reason)
+            link.disconnect(broken.reason)
         else:
             link.to_client.append(encode_refusal(broken, self._reader.version, connected=False))
             link.is_over = True
@@ -291,13 +292,13 @@ class MqttConnection:
         link = self.link
         if self._connect is not None:
             raise protocol_error("a second CONNECT")
-        link.version = packet.version
+        link.version, link.is_bridge, link.client_id = packet.version, packet.is_bridge, packet.client_id
         link.explains = packet.properties.request_problem_information != 0
         link.limit = packet.properties.maximum_packet_size or 0
         if packet.properties.authentication_method is not None:
             raise ViolationError(Reason.BAD_AUTHENTICATION_METHOD, "there is no extended authentication")
         try:
-            password = (packet.password or b"").decode()
+            password = (packet.password or b"").decode(errors="strict" if self._has_users else "replace")
         except UnicodeDecodeError:
             raise ViolationError(Reason.BAD_USER_NAME_OR_PASSWORD, "the password is not UTF-8") from None
         self._publishing.keep_will(packet.will)
@@ -309,9 +310,9 @@ class MqttConnection:
         client_id = packet.client_id
         if not client_id:
             client_id = self._assigned = f"mqtt-{instance:x}"
-        link.client_id = f"/{client_id}" if self._has_users else client_id
-        link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
         user = packet.username or ""
+        link.client_id = f"/{shortened(client_id, CLIENT_ID_BYTES - 1)}" if self._has_users else shortened(client_id)
+        link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
         asked_s = packet.properties.session_expiry_interval or 0
         self._expiry_s = (
             min(asked_s, self._settings.expiry_s_max) if packet.version == 5 else self._settings.expiry_s_max
@@ -343,7 +344,7 @@ class MqttConnection:
             raise protocol_error("DISCONNECT keeps a session that CONNECT did not")  # 3.14.2.2.2
         if expires_s is not None:
             self._expiry_s = min(expires_s, self._settings.expiry_s_max)
-        if packet.reason != Reason.DISCONNECT_WITH_WILL:
+        if packet.reason == Reason.SUCCESS:  # every other reason keeps the will [3.14.4-3]
             self._publishing.drop_will()
             if self.is_persistent:
                 self.link.to_broker.append(SetWill(None))
@@ -393,12 +394,16 @@ class MqttConnection:
         else:
             self._work()
 
+    @property
+    def _resumes(self) -> bool:
+        """Whether the client continues its stored session, if there is one."""
+        return self._connect is not None and not self._connect.clean_start and not self._identifiers.has_expired
+
     def _see_welcomed(self) -> None:
         """Send CONNACK once the broker has accepted the login and all resumed subscriptions are parsed."""
         if self._welcomed is None or self._listed > 0:
             return
-        assert self._connect is not None, "Welcome before Hello"
-        if not self._connect.clean_start:
+        if self._resumes:
             self._subscribing.resume_some(self._resumed)
             if self._resumed:
                 self._deferred = self._deferred or []
@@ -416,7 +421,7 @@ class MqttConnection:
         # Do not keep the password in memory while the connection lasts.
         self._connect = msgspec.structs.replace(self._connect, password=None)
         self.hello = msgspec.structs.replace(self.hello, password="")
-        present = frame.resumed and not self._connect.clean_start
+        present = frame.resumed and self._resumes
         if not present:
             self._subscribing.clear(number for number, _ in self._resumed)
         self._resumed.clear()
@@ -432,7 +437,8 @@ class MqttConnection:
             session_expiry_interval=self._expiry_s if self._expiry_s != asked_s else None,
         )
         if not self.link.write(ConnackPacket(present, Reason.SUCCESS, properties)):
-            self.link.is_over = True  # even CONNACK exceeds the client's Maximum Packet Size
+            self.link.log("connection refused", "CONNACK exceeds the client's Maximum Packet Size")
+            self.link.is_over = True
         elif self.is_persistent:
             self._keep(self.hello.instance, self._connect.will, present=present)
 
@@ -452,12 +458,17 @@ class MqttConnection:
         self._publishing.receipts = Receipts(self.link, instance, kept.received)
         delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
         # Put the will first, since other requests may be blocked.
-        self.link.to_broker.insert(0, SetWill(self._publishing.detach_will(instance), delay_s, begins_anew=not present))
+        stored = SetWill(self._publishing.detach_will(instance), delay_s, not present, not self._expiry_s)
+        self.link.to_broker.insert(0, stored)
+
+    def check_will(self, authorise: Callable[[bytes], object]) -> None:
+        """Log the client's will if `authorise` raises NotPermittedError for it. Call this before CONNACK is sent."""
+        self._publishing.check_will(authorise)
 
     def _bye(self, frame: Bye) -> None:
         reason = _BYES.get(frame.code, Reason.UNSPECIFIED_ERROR)
         if self._is_in:
-            self.link.end(_IN_DISCONNECT.get(reason, reason), frame.reason)
+            self.link.disconnect(_IN_DISCONNECT.get(reason, reason), frame.reason)
         elif self._connect is not None:
             self.link.write(ConnackPacket(False, _IN_CONNACK.get(reason, reason), self.link.explained(frame.reason)))
         self.link.is_over = True
@@ -490,14 +501,12 @@ class MqttConnection:
         """
         if self._heard is None or not is_read:
             self._heard = TickTime(now_ms)
-            self._partial_ms = None
-        if self._reader.pending and self._partial_ms is None:
-            self._partial_ms = now_ms
+        silent_ms = now_ms - self._heard.now_ms
         keep_alive = self._connect.keep_alive if self._connect is not None and self._is_in else 0
-        if keep_alive and now_ms - self._heard.now_ms > 1500 * keep_alive:
-            self.link.end(Reason.KEEP_ALIVE_TIMEOUT, f"silent for more than {keep_alive} s and a half of that")
-        elif self._partial_ms is not None and now_ms - self._partial_ms > self._settings.partial_packet_ms:
-            text = f"a packet was not complete within {self._settings.partial_packet_ms} ms"
+        if keep_alive and silent_ms > 1500 * keep_alive:
+            self.link.end(Reason.KEEP_ALIVE_TIMEOUT, f"silent for 1.5 times its keep-alive of {keep_alive} s")
+        elif self._reader.pending and silent_ms > self._settings.partial_packet_ms:
+            text = f"silent for {self._settings.partial_packet_ms} ms in the middle of a packet"
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, text)
 
     def has_no_deadline(self, until_ms: int) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from cluster.mqtt import fields
 from cluster.mqtt.packets import (
+    BRIDGE_BIT,
     NO_PROPERTIES,
     AuthPacket,
     ConnackPacket,
@@ -100,9 +101,11 @@ def protocol_of(body: bytes) -> tuple[bytes, int, int]:
 def _connect(body: bytes) -> ConnectPacket:
     stop = len(body)
     name, level, at = protocol_of(body)
-    version = _LEVELS.get((name, level))
+    version = _LEVELS.get((name, level & ~BRIDGE_BIT))
     if version is None:
-        raise ViolationError(Reason.UNSUPPORTED_PROTOCOL_VERSION, f"protocol level {level}; known are 3.1.1 and 5")
+        raise ViolationError(
+            Reason.UNSUPPORTED_PROTOCOL_VERSION, f"protocol level {level}; supported are MQTT 3.1, 3.1.1 and 5"
+        )
     flags, at = fields.read_byte(body, at, stop)
     if flags & 0x01 and version > 3:
         raise malformed("a flag of CONNECT is set that is reserved")  # [3.1.2-3]
@@ -132,9 +135,10 @@ def _connect(body: bytes) -> ConnectPacket:
     if flags & 0x04:
         will, at = _will(body, at, flags, version)
     username = password = None
-    if flags & 0x80:
+    # MQTT 3.1 allows a client to set these flags and omit the fields.
+    if flags & 0x80 and (version > 3 or at < stop):
         username, at = fields.read_string(body, at, stop)
-    if flags & 0x40:
+    if flags & 0x40 and (version > 3 or at < stop):
         password, at = fields.read_binary(body, at, stop)
     _check_end(body, at)
     return ConnectPacket(
@@ -146,6 +150,7 @@ def _connect(body: bytes) -> ConnectPacket:
         password=password,
         will=will,
         properties=properties,
+        is_bridge=bool(level & BRIDGE_BIT),
     )
 
 

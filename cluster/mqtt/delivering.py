@@ -22,7 +22,7 @@ from cluster.mqtt.payloads import message_of
 from cluster.mqtt.plain_delivery import plain_packets
 from cluster.mqtt.rule_results import result_content, result_topic
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
-from cluster.mqtt.topics import BROKER_TOPICS, is_topic, topic_matches, topic_of_client
+from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
@@ -111,7 +111,7 @@ class Delivering:
     ) -> dict[str, PublishPacket]:
         """Return a notification's PUBLISH packets, one per group of subscriptions. `mark` holds its delivery flags."""
         topic, content = _message(attributes, publisher)
-        if topic.startswith(BROKER_TOPICS):
+        if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
             return {}  # an SDK client must not impersonate the broker
         by_number = self._subscribing.by_number
         if facts is not None and numbers[0] in by_number:

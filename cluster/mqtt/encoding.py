@@ -7,6 +7,7 @@ from typing import assert_never
 
 from cluster.mqtt.fields import write_binary, write_string, write_two, write_variable
 from cluster.mqtt.packets import (
+    BRIDGE_BIT,
     NO_PROPERTIES,
     AuthPacket,
     BrokenStream,
@@ -155,7 +156,8 @@ def _connect(packet: ConnectPacket) -> bytes:
     flags = packet.clean_start << 1 | (packet.username is not None) << 7 | (packet.password is not None) << 6
     if will is not None:
         flags |= 0x04 | will.qos << 3 | will.retain << 5
-    body = [write_string("MQIsdp" if version == 3 else "MQTT"), bytes((version, flags)), write_two(packet.keep_alive)]
+    level = version | BRIDGE_BIT if packet.is_bridge else version
+    body = [write_string("MQIsdp" if version == 3 else "MQTT"), bytes((level, flags)), write_two(packet.keep_alive)]
     if version == 5:
         body.append(write_properties(packet.properties, PacketType.CONNECT))
     body.append(write_string(packet.client_id))

@@ -67,8 +67,8 @@ class Exchanges:
         """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
         self._earlier: dict[int, dict[int, int]] = {}
         """Packet identifiers used on earlier connections, by queue position and then by which copy of the message."""
-        self._waiting: deque[tuple[PublishPacket, int, _OpenNotification]] = deque()
-        """Packets that wait for the client's Receive Maximum, as (packet, id of this copy, its notification)."""
+        self._waiting: deque[tuple[PublishPacket, int, _OpenNotification, int]] = deque()
+        """Packets that wait for the client's Receive Maximum: (packet, id of this copy, notification, since µs)."""
         self._done: list[int] = []
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
         self._freed: list[int] = []
@@ -105,7 +105,7 @@ class Exchanges:
                 packet = msgspec.structs.replace(packet, qos=qos, duplicate=True, packet_id=earlier.pop(copy))
             if packet.qos:
                 notification.unfinished += 1
-                self._waiting.append((packet, copy, notification))
+                self._waiting.append((packet, copy, notification, self._link.now_us))
             else:
                 self.write(packet)
         self._end_earlier(earlier, notification)
@@ -134,7 +134,14 @@ class Exchanges:
 
     def _send_waiting(self) -> None:
         while self._waiting and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS:
-            packet, copy, notification = self._waiting.popleft()
+            packet, copy, notification, since_us = self._waiting.popleft()
+            expires_s = packet.properties.message_expiry_interval
+            if expires_s is not None and (waited_s := (self._link.now_us - since_us) // 1_000_000) > 0:
+                if waited_s >= expires_s and not packet.packet_id:  # a started delivery is completed [3.3.2-5]
+                    self._count_down(notification)
+                    continue
+                left = msgspec.structs.replace(packet.properties, message_expiry_interval=max(expires_s - waited_s, 0))
+                packet = msgspec.structs.replace(packet, properties=left)
             packet_id = packet.packet_id or self._new_identifier()
             self._in_flight[packet_id] = notification
             self._record(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
@@ -149,8 +156,8 @@ class Exchanges:
 
     def write(self, packet: PublishPacket) -> bool:
         """Write a PUBLISH. Return False if it is skipped because it is too large for the client [3.1.2-25]."""
-        link = self._link
-        alias = self._aliases.get(packet.topic)
+        link, topic = self._link, packet.topic
+        alias = self._aliases.get(topic)
         known = alias is not None
         if alias is None and len(self._aliases) < self.aliases_max and self._alias_bytes < ALIAS_BYTES:
             alias = len(self._aliases) + 1
@@ -160,8 +167,11 @@ class Exchanges:
         try:
             data = encode_publish(packet, link.version)
         except ViolationError:
-            return False  # the `where/FILTER/` prefix has made the topic too long
+            link.log("message not delivered", f"topic {topic[:100]!r} is too long with its where/FILTER/ prefix")
+            return False
         if link.limit and len(data) > link.limit:
+            text = f"topic {topic[:100]!r}: {len(data)} bytes exceed the client's Maximum Packet Size of {link.limit}"
+            link.log("message not delivered", text)
             return False
         if alias is not None and not known:
             self._aliases[packet.topic] = alias

@@ -11,21 +11,29 @@ from cluster.mqtt.reasons import Reason
 from cluster.wire.frames import ClientFrame
 
 RECEIVE_MAXIMUM = 20
-"""Maximum number of unacknowledged QoS 1 and 2 messages from one client."""
+"""The Receive Maximum that CONNACK announces. It is not enforced, because MQTT.js and other clients ignore it, and the
+publish window already bounds a client's unacknowledged messages.
+"""
 TOPIC_ALIASES = 10
 """Maximum number of topic aliases that a client may define."""
-PACKET_BYTES = 2_000_000
-"""Maximum packet size, unless the frame size limit requires a smaller one."""
+ENCODING_BYTES = 8192
+"""Space in an encoded publication for the names of the attributes that carry the payload, and of its properties."""
 
 
 class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The limits and options for MQTT clients. Most come from the configuration's `client_limits`."""
 
+    packet_bytes: int = 3_000_000
+    """Maximum size of a packet from a client."""
     frame_bytes: int = 1 << 20
+    """Maximum size of a batch of publications. A single publication may be larger."""
     publications_per_frame: int = 8192
     attributes: int = 256
     string_bytes: int = 65_536
-    partial_packet_ms: int = 30_000
+    partial_packet_ms: int = 60_000
+    """How long a client may send nothing in the middle of a packet."""
+    filter_suffix: bool = True
+    """Whether `?` in a topic filter can start a content filter."""
     where: str = "where"
     """The keyword that starts a topic filter with a content filter, as in `where/FILTER/TOPICS`; "" disables it."""
     expiry_s_max: int = 30 * 86_400
@@ -38,13 +46,8 @@ class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def publication_bytes(self) -> int:
-        """Maximum size of an encoded publication, leaving space for the rest of its frame."""
-        return self.frame_bytes - 2048
-
-    @property
-    def packet_bytes(self) -> int:
-        """Maximum packet size. It allows for binary payloads, which grow by a third when stored as base64."""
-        return max(min(PACKET_BYTES, self.publication_bytes * 3 // 4), 1024)
+        """Maximum size of an encoded publication. A binary payload grows by a third, since it is stored as base64."""
+        return self.packet_bytes * 4 // 3 + ENCODING_BYTES
 
 
 class MqttLink:
@@ -64,6 +67,10 @@ class MqttLink:
         self.explains = True
         """The client accepts reason strings (Request Problem Information)."""
         self.wants_metrics = self.separate_copies = False
+        self.is_bridge = False
+        """The client is another broker, which needs No Local and Retain As Published on all subscriptions."""
+        self.to_log: list[tuple[str, str]] = []
+        """Lines for the operator's log, as (what happened, reason)."""
         self._requests = 0
 
     def write(self, packet: Packet) -> bool:
@@ -91,8 +98,18 @@ class MqttLink:
             return NO_PROPERTIES
         return Properties(reason_string=text[:1000])
 
-    def end(self, reason: Reason, text: str = "") -> None:
-        """End the connection. An MQTT 5 client is sent a DISCONNECT with the reason."""
+    def log(self, outcome: str, reason: str) -> None:
+        """Buffer a line for the operator's log, since a client before MQTT 5 cannot be sent a reason."""
+        self.to_log.append((outcome, reason))
+
+    def end(self, reason: Reason, text: str) -> None:
+        """End the connection and log why. An MQTT 5 client is sent a DISCONNECT with the reason."""
+        if not self.is_over:
+            self.log("connection closed", text)
+            self.disconnect(reason, text)
+
+    def disconnect(self, reason: Reason, text: str = "") -> None:
+        """End the connection like `end`, for a reason that is already logged."""
         if not self.is_over:
             if self.version == 5:
                 self.write(DisconnectPacket(reason, self.explained(text)))

@@ -12,6 +12,9 @@ import msgspec
 
 from cluster.mqtt.reasons import Reason
 
+BRIDGE_BIT = 0x80
+"""Added to the protocol level in a bridge's CONNECT. This is Mosquitto's `try_private` extension."""
+
 
 class PacketType(IntEnum):
     """The upper four bits of a packet's first byte. WILL is not a packet; it identifies a will's property block."""
@@ -90,6 +93,8 @@ class ConnectPacket(msgspec.Struct, frozen=True, kw_only=True):
     password: bytes | None = None
     will: Will | None = None
     properties: Properties = NO_PROPERTIES
+    is_bridge: bool = False
+    """Whether the protocol level has its top bit set, with which a Mosquitto bridge identifies itself."""
 
 
 class ConnackPacket(msgspec.Struct, frozen=True):

@@ -10,13 +10,14 @@ A retained message becomes a valid publication with its topic as the replacing k
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from hashlib import sha256
 
 import msgspec
 
+from cluster.errors import NotPermittedError
 from cluster.mqtt.encoding import encode_plain_puback
-from cluster.mqtt.link import RECEIVE_MAXIMUM, MqttLink, MqttSettings
+from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import (
     NO_PROPERTIES,
     Properties,
@@ -29,6 +30,7 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
+from cluster.mqtt.topics import is_reserved
 from cluster.wire.content import Content, content_attributes, payload_attributes
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
@@ -53,7 +55,7 @@ DIGEST_PREFIX = "topic:"
 
 _NO_KEYS: list[str] = []
 _ACCEPTED = Reason.SUCCESS, ""
-_BROKERS_OWN = ("$SYS/", "$share/")
+_RESERVED = "topics under $SYS/ and $share/ are reserved for the broker"
 _REFUSED = Reason.NOT_AUTHORIZED, ""
 """The reply to a client that publishes to a reserved topic."""
 
@@ -90,18 +92,18 @@ class MqttPublishing:
         self._unanswered: list[_Unanswered] = []
         self._outcomes: dict[int, tuple[Reason, str]] = {}
         """Error codes and texts, by sequence, for replies that wait for earlier ones."""
-        self._clearing: set[int] = set()
-        """Pending Unpublish requests that remove a retained message."""
+        self._clearing: dict[int, str] = {}
+        """The topic of each pending Unpublish request that removes a retained message."""
         self._in_flight_bytes = 0
         self._sizes: list[int] = []
         """The size of each unacknowledged publication, in order."""
+        self._topics: list[str] = []
+        """The topic of each unacknowledged publication, in order, for the log."""
         self._to_be_released: dict[int, bool] = {}
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None
         self._repeating: tuple[int, int] | None = None
         """(request, packet identifier) of a retransmitted QoS 2 message being republished. Later packets wait."""
-        self.in_flight = 0
-        """The number of unfinished QoS 1 and 2 exchanges, which the Receive Maximum limits."""
         self._packed: tuple[PublishPacket, bytes] | None = None
         """The packet that waits for credit, with its encoded publication."""
         self._will: tuple[PublishPacket, bytes] | None = None
@@ -118,7 +120,7 @@ class MqttPublishing:
             data: The encoded publication, if the caller already has it.
 
         Raises:
-            ViolationError: The packet is too large, or exceeds the Receive Maximum.
+            ViolationError: The packet is too large.
         """
         qos = packet.qos
         if self._repeating is not None:
@@ -127,14 +129,13 @@ class MqttPublishing:
             if self._to_be_released[packet.packet_id]:
                 self._link.write(PubrecPacket(packet.packet_id))
             return True
-        if packet.topic[0] == "$" and packet.topic.startswith(_BROKERS_OWN):
+        if packet.topic[0] == "$" and is_reserved(packet.topic):
+            self._log("publication refused", packet.topic, _RESERVED)
             self._await_answer(packet, 0, refused=True)
             self._answer()
             return True
         if self._packed is not None and self._packed[0] is packet:
             data, self._packed = self._packed[1], None
-        elif qos and self.in_flight >= RECEIVE_MAXIMUM and self._link.version == 5:
-            raise ViolationError(Reason.RECEIVE_MAXIMUM_EXCEEDED, f"more than {RECEIVE_MAXIMUM} messages are in flight")
         data = data or self._pack(packet)
         if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
             self._repeat(packet, data, earlier, receipts)
@@ -151,27 +152,30 @@ class MqttPublishing:
         valid_ms, keys, clearing = 0, _NO_KEYS, 0
         if packet.retain:
             valid_ms, key = _validity(packet)
-            keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key))
+            keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key, packet.topic))
         level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
         self._link.to_broker.append(Publish(sequence, level, _pack_length(size), data, valid_ms, 0, keys))
         if qos:
             self._await_answer(packet, sequence, clearing)
         self._next = sequence + 1
         self._sizes.append(size)
+        self._topics.append(packet.topic)
         self._in_flight_bytes = in_flight_bytes + size
         return True
 
-    def _clear(self, key: str) -> int:
+    def _log(self, outcome: str, topic: str, reason: str) -> None:
+        self._link.log(outcome, f"topic {topic[:100]!r}: {reason}")
+
+    def _clear(self, key: str, topic: str) -> int:
         """Request the removal of a retained message, and return the request's number."""
         request = self._link.new_request()
-        self._clearing.add(request)
+        self._clearing[request] = topic
         self._link.to_broker.append(Unpublish(request, None, 0, key))
         return request
 
     def _await_answer(self, packet: PublishPacket, sequence: int, clearing: int = 0, *, refused: bool = False) -> None:
         if packet.qos:
             self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, clearing, refused))
-            self.in_flight += 1
         if packet.qos == 2:
             self._to_be_released[packet.packet_id] = False
 
@@ -181,7 +185,6 @@ class MqttPublishing:
             self._await_answer(packet, 0)
             self._answer()
             return
-        self.in_flight += 1
         self._to_be_released[packet.packet_id] = False
         self._repeating = self._link.new_request(), packet.packet_id
         again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
@@ -220,7 +223,7 @@ class MqttPublishing:
                 type(frame) is not Publish
                 or (frame.acknowledge, frame.valid_for_ms) != (batch[0].acknowledge, batch[0].valid_for_ms)
                 or len(batch) >= self._settings.publications_per_frame
-                or size + len(frame.payload) > self._settings.publication_bytes
+                or size + len(frame.payload) > self._settings.frame_bytes
             ):
                 yield _merged(batch)
                 batch, size = [], 0
@@ -237,34 +240,46 @@ class MqttPublishing:
     def acknowledged(self, frame: Acknowledged) -> None:
         """Apply the broker's acknowledgement of publications, and send the PUBACKs and PUBRECs that are now due."""
         self.allow(frame.upto, frame.window, frame.window_bytes)
+        if frame.rejected or frame.not_kept:
+            self._record_failures(frame)
         if (count := frame.upto - self._acknowledged) > 0:
             self._acknowledged = frame.upto
             self._in_flight_bytes -= sum(self._sizes[:count])
-            del self._sizes[:count]
-        for sequence, text in frame.rejected:
-            if not text.startswith(OVERLOADED):
-                refused = text.startswith("permission")
-                self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
-        for sequence, text in frame.not_kept:
-            self._outcomes.setdefault(sequence, (Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"))
+            del self._sizes[:count], self._topics[:count]
         self._answer()
         if self._outcomes:  # QoS 0 messages get no reply, so discard their errors
             listed = {one.sequence for one in self._unanswered}
             self._outcomes = {sequence: outcome for sequence, outcome in self._outcomes.items() if sequence in listed}
+
+    def _record_failures(self, frame: Acknowledged) -> None:
+        """Log the publications that were rejected or not retained, and keep the errors for their replies."""
+        topics = dict(enumerate(self._topics, self._acknowledged + 1))
+        for sequence, text in frame.rejected:
+            if not text.startswith(OVERLOADED):
+                refused = text.startswith("permission")
+                self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
+                self._log("publication refused", topics.get(sequence, ""), text)
+        for sequence, text in frame.not_kept:
+            if sequence not in self._outcomes:
+                self._outcomes[sequence] = Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"
+                self._log("publication not retained", topics.get(sequence, ""), text)
 
     def done(self, request: int, refusal: str = "") -> None:
         """Handle the broker's reply to a request, if publishing made it. `refusal` is the error text, or ""."""
         if self._repeating is not None and request == self._repeating[0]:
             self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
             self._repeating = None
+            if refusal:
+                self._link.log("publication refused", refusal)
         elif request in self._clearing:
             self._cleared(request, refusal)
         elif self.receipts is not None:
             self.receipts.stored(request)
 
     def _cleared(self, request: int, refusal: str) -> None:
-        self._clearing.remove(request)
+        topic = self._clearing.pop(request)
         if refusal:
+            self._log("retained message not deleted", topic, refusal)
             outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
             self._outcomes.update({one.sequence: outcome for one in self._unanswered if one.clearing == request})
         self._answer()
@@ -277,7 +292,6 @@ class MqttPublishing:
             answered += 1
             reason, text = _REFUSED if one.refused else self._outcomes.pop(one.sequence, _ACCEPTED)
             if one.qos == 1:
-                self.in_flight -= 1
                 if reason:
                     self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))
                 else:
@@ -296,13 +310,12 @@ class MqttPublishing:
             self._to_be_released[packet_id] = True
             return
         del self._to_be_released[packet_id]
-        self.in_flight -= 1
         if self.receipts is not None:
             self.receipts.remove(packet_id)
 
     def release(self, packet_id: int) -> None:
         """Handle a PUBREL, after which the client will not retransmit the message."""
-        self.in_flight -= self._to_be_released.pop(packet_id, None) is not None
+        self._to_be_released.pop(packet_id, None)
         if self.receipts is None:
             self._link.write(PubcompPacket(packet_id))
         else:
@@ -311,12 +324,23 @@ class MqttPublishing:
     # The will -----------------------------------------------------------------------------------------------------
 
     def keep_will(self, will: Will | None) -> None:
-        """Store the client's will. Raises ViolationError if it is too large or has a reserved topic."""
-        if will is not None:
-            if will.topic.startswith(_BROKERS_OWN):
-                raise ViolationError(Reason.TOPIC_NAME_INVALID, f"nobody publishes at {will.topic[:100]}")
-            packet = PublishPacket(will.topic, will.payload, will.qos, will.retain, properties=will.properties)
-            self._will = packet, self._pack(packet)
+        """Store the client's will, unless its topic is reserved. Raises ViolationError if the will is too large."""
+        if will is None:
+            return
+        if is_reserved(will.topic):
+            self._log("will refused", will.topic, _RESERVED)
+            return
+        packet = PublishPacket(will.topic, will.payload, will.qos, will.retain, properties=will.properties)
+        self._will = packet, self._pack(packet)
+
+    def check_will(self, authorise: Callable[[bytes], object]) -> None:
+        """Log a will for which `authorise` raises NotPermittedError. The will is kept, since the role may change."""
+        if self._will is not None:
+            packet, data = self._will
+            try:
+                authorise(data)
+            except NotPermittedError as error:
+                self._log("will refused", packet.topic, str(error))
 
     def drop_will(self) -> None:
         """Discard the will after a clean DISCONNECT."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 from cluster.mqtt.decoding import decode, protocol_of
 from cluster.mqtt.fields import text_of
 from cluster.mqtt.packets import (
+    BRIDGE_BIT,
     NO_PROPERTIES,
     BrokenStream,
     Packet,
@@ -24,7 +25,10 @@ from cluster.mqtt.reasons import Reason, ViolationError, malformed, protocol_err
 _TO_SERVER = frozenset((0x10, 0x40, 0x50, 0x62, 0x70, 0x82, 0xA2, 0xC0, 0xE0, 0xF0))
 _TO_CLIENT = frozenset((0x20, 0x40, 0x50, 0x62, 0x70, 0x90, 0xB0, 0xD0, 0xE0, 0xF0))
 """The valid first bytes (type and fixed flags) of packets other than PUBLISH, for each direction [2.1.3-1]."""
+_WITH_FIXED_FLAGS = {first >> 4: first for first in _TO_SERVER | _TO_CLIENT}
+"""The valid first byte for each packet type other than PUBLISH."""
 _CONNECT = 0x10
+_TLS_HANDSHAKE = 0x16
 _AUTH = 0xF0
 
 _PUBLISH_FLAGS: dict[int, tuple[int, bool, bool]] = {
@@ -204,6 +208,8 @@ class PacketReader:
 
     def _read_connect(self, data: bytes, packets: list[Packet | BrokenStream]) -> int:
         """Append the client's initial CONNECT. Return the offset after it, or 0 if it is incomplete."""
+        if data[0] == _TLS_HANDSHAKE:
+            raise protocol_error("the client uses TLS, and this port does not")
         if data[0] != _CONNECT:
             raise protocol_error("the first packet is no CONNECT")  # [3.1.0-1]
         begin, stop = self._body(data, 0, self.connect_bytes)
@@ -211,7 +217,7 @@ class PacketReader:
             return 0
         body = data[begin:stop]
         _, level, _ = protocol_of(body)
-        self.version = min(max(level, 3), 5)  # also needed to encode a refusal
+        self.version = min(max(level & ~BRIDGE_BIT, 3), 5)  # also needed to encode a refusal
         packet = decode(_CONNECT, body, self.version)
         packets.append(packet)
         return stop
@@ -219,6 +225,8 @@ class PacketReader:
     def _read_other(self, data: bytes, at: int, packets: list[Packet | BrokenStream]) -> int:
         """Append the non-PUBLISH packet at offset `at`. Return the offset after it, or `at` if it is incomplete."""
         first = data[at]
+        if self.version == 3:  # MQTT 3.1 sets DUP on a retransmitted SUBSCRIBE or PUBREL, and reserves no flags
+            first = _WITH_FIXED_FLAGS.get(first >> 4, first)
         if first not in self._allowed and first not in _PUBLISH_FLAGS:
             raise self._unexpected(first)
         if first == _CONNECT:

@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.limits import WIDEST_LIMITS, FilterLimits
 from cluster.language.printer import text_of
 from cluster.messages import SUBSCRIPTION_MASK
 from cluster.mqtt.link import MqttLink, MqttSettings
@@ -156,6 +156,7 @@ class Subscribing:
         if count * sum(len(name) + len(value.encode()) for name, value in where) > limit:
             # These properties are copied for each topic filter, so one packet could use gigabytes.
             explanation = f"{WHERE_PROPERTY}, counted for each of {count} topic filters, has more than {limit} bytes"
+            self._link.log("subscription refused", explanation)
             self._write(_Answer(packet.packet_id, [Reason.QUOTA_EXCEEDED] * count, explanation=explanation))
             return True
         answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
@@ -190,13 +191,28 @@ class Subscribing:
             answer.reasons.append(Reason(options.qos))
             if isinstance(asked, FilterError):
                 answer.reasons[-1] = Reason.TOPIC_FILTER_INVALID
-                answer.explanation = answer.explanation or f"{options.topic_filter}: {asked}"
-            else:
-                self._open(answer, asked, _Carried(options, identifiers[0] if identifiers else 0, where))
+                self._explain(answer, "subscription refused", options.topic_filter, str(asked))
+                continue
+            if asked.warning:
+                self._explain(answer, "subscription accepted", asked.text, asked.warning)
+            used = _for_bridge(options, asked) if self._link.is_bridge else options
+            self._open(answer, asked, _Carried(used, identifiers[0] if identifiers else 0, where))
         self._budget.count(len(one.topic_filter) + where_length for one in chunk)
 
-    def _read(self, text: str, properties: Properties) -> TopicSubscription:
-        return read_subscription(text, properties, where=self._settings.where, limits=self._settings.filters)
+    def _explain(self, answer: _Answer, outcome: str, text: str, reason: str) -> None:
+        """Log a refusal or warning about one topic filter. The first one also becomes the SUBACK's reason string."""
+        self._link.log(outcome, f"{text[:100]!r}: {reason}")
+        answer.explanation = answer.explanation or f"{text}: {reason}"
+
+    def _read(self, text: str, properties: Properties, limits: FilterLimits | None = None) -> TopicSubscription:
+        settings = self._settings
+        return read_subscription(
+            text,
+            properties,
+            where=settings.where,
+            behind_topics=settings.filter_suffix,
+            limits=limits or settings.filters,
+        )
 
     def _open(self, answer: _Answer, asked: TopicSubscription, carried: _Carried) -> None:
         """Open a subscription, or update the one with this text."""
@@ -321,7 +337,7 @@ class Subscribing:
             answer.is_at_limit = True
         if frame.reason.startswith(_NOT_PERMITTED):
             answer.reasons[place] = Reason.NOT_AUTHORIZED
-        answer.explanation = answer.explanation or f"{held.asked.text}: {frame.reason}"
+        self._explain(answer, "subscription refused", text, frame.reason)
         answer.missing -= 1
         self._write(answer)
 
@@ -343,9 +359,7 @@ class Subscribing:
             return  # an SDK client with the same client id opened it
         with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
-            asked = read_subscription(
-                carried.options.topic_filter, properties, where=self._settings.where, limits=WIDEST_LIMITS
-            )
+            asked = self._read(carried.options.topic_filter, properties, WIDEST_LIMITS)
             held = self.by_number[number] = MqttSubscription(
                 number, asked, carried.options, carried.identifier, is_open=True
             )
@@ -368,6 +382,11 @@ class Subscribing:
             return
         packet = UnsubackPacket if answer.is_closing else SubackPacket
         self._link.write(packet(answer.packet_id, tuple(answer.reasons), self._link.explained(answer.explanation)))
+
+
+def _for_bridge(options: TopicRequest, asked: TopicSubscription) -> TopicRequest:
+    """Return the options that keep a bridge from receiving its own messages, and that preserve the retain flag."""
+    return msgspec.structs.replace(options, no_local=not asked.group, retain_as_published=True)
 
 
 def carried_text(filter: str) -> str:

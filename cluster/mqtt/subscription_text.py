@@ -8,6 +8,9 @@ MQTT has no field for a content filter, and client libraries differ in what they
     air/28?no2 > 40         A suffix, as in EMQX. EMQX's own form `room=A&no2>40` is accepted too.
     $where: no2 > 40        An MQTT 5 user property, which applies to all topic filters in the SUBSCRIBE.
 
+A `?` is also an ordinary character in topics, as in `Door open?`. Text after a `?` that does not parse is therefore
+part of the topic, unless it looks like a mistyped filter.
+
 If several are used, all must match. One of the filters may end with `then` and a rule, and the text may start with
 `$share/GROUP/`. The whole text identifies the subscription, so a different filter creates a different subscription.
 """
@@ -26,7 +29,7 @@ from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
-from cluster.mqtt.reasons import malformed
+from cluster.mqtt.reasons import ViolationError, malformed
 from cluster.mqtt.topics import SYSTEM_TOPICS, check_topic_filter, filter_of_topics, has_exact_filter
 
 WHERE = "where"
@@ -38,6 +41,10 @@ WHERE_PROPERTY = "$where"
 _ENCODED = re.compile(r"%(2F|2B|23|25)", re.IGNORECASE)
 _WHOLLY_ENCODED = re.compile(r"(?:[A-Za-z0-9\-_.!~*'()]|%[0-9A-Fa-f]{2})*")
 _OPERATOR = re.compile("(>=|<=|>|<|=)")
+_SUFFIX = re.compile(r"\?(?![/?]|\Z)")
+"""A `?` that can start a content filter, because it does not end a topic level."""
+_LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\$\w|\w\(")
+"""Signs of a filter: a comparison, a rule, a context variable or a function call."""
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
 
 
@@ -55,11 +62,14 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     """The subscription's `where/FILTER/` prefix, which is repeated in the topics of delivered messages, or ""."""
     rule: str = ""
     """The subscription's stateful rule (the text after `then`), or ""."""
+    warning: str = ""
+    """Why the text after a `?` is treated as part of the topic, if it may have been meant as a filter; or ""."""
 
     @property
     def ended_by(self) -> tuple[str, ...]:
         """The texts with which UNSUBSCRIBE can end this subscription. EMQX clients omit the `?FILTER` suffix."""
-        return (self.text,) if self.echo or "?" not in self.text else (self.text, self.text.partition("?")[0])
+        plain = f"{SHARED}{self.group}/{self.topic_filter}" if self.group else self.topic_filter
+        return (self.text,) if self.echo or plain == self.text else (self.text, plain)
 
 
 def read_subscription(
@@ -82,18 +92,27 @@ def read_subscription(
     """
     group, asked = _shared(text)
     conditions = []
-    echo = ""
+    echo = warning = ""
     if where and asked.startswith(where + "/"):
         written, _, rest = asked[len(where) + 1 :].partition("/")
         if not rest:
             raise FilterError(f"{where}/FILTER/TOPICS has no topics (a / inside the filter is written %2F)")
         conditions.append(_filter_and_rule(_decoded(written), limits))
         echo, asked = f"{where}/{written}/", rest
-    if behind_topics and "?" in asked:
-        asked, _, behind = asked.partition("?")
-        if not asked:
-            raise FilterError("a filter behind a ? needs topics before it; # are all")
-        conditions.append(_behind_topics(behind, limits))
+    if behind_topics and (mark := _SUFFIX.search(asked)):
+        topics, suffix = asked[: mark.start()], asked[mark.end() :]
+        try:
+            conditions.append(_behind_topics(suffix, limits))
+        except FilterError as error:
+            if error.limit is not None or _LIKE_A_FILTER.search(suffix) or not _is_topic_filter(asked):
+                raise
+            warning = f"treated as a plain topic, because the text after ? is not a filter: {error}"
+        else:
+            if not topics:
+                raise FilterError("a filter behind a ? needs topics before it; # are all")
+            asked = topics
+    elif behind_topics and "?" in asked and not _is_topic_filter(asked):
+        raise FilterError("a filter is missing after the ?")
     check_topic_filter(asked)
     values = [value for name, value in properties.user_property if name == WHERE_PROPERTY]
     longest = 2 * limits.text_bytes  # doubled, as the combined filter may fit once spaces are removed
@@ -103,7 +122,15 @@ def read_subscription(
     rules = [rule for _, rule in conditions if rule]
     _check_combination(asked, group, rules)
     joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _ in conditions)])
-    return TopicSubscription(text, asked, joined, group, echo, "".join(rules))
+    return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning)
+
+
+def _is_topic_filter(text: str) -> bool:
+    try:
+        check_topic_filter(text)
+    except ViolationError:
+        return False
+    return True
 
 
 def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:

@@ -30,6 +30,8 @@ _LIKE = re.compile(r"[%_\\]")
 SYSTEM_TOPICS = "$SYS/"
 BROKER_TOPICS = "$SYS/broker/"
 """Prefix of the topics that carry the broker's metrics."""
+_BRIDGE_STATE = re.compile(r"\$SYS/broker/connection/[^/]*/state")
+"""The topics on which Mosquitto bridges report whether they are connected."""
 
 OWN_TOPIC = "kittiwake/"
 """A publication without a topic is delivered under this prefix, followed by its publisher's client id."""
@@ -46,6 +48,11 @@ def is_topic(value: object) -> TypeGuard[str]:
         return len(encoded) <= LENGTH_MAX and text_of(encoded) == value
     except (UnicodeEncodeError, ViolationError):
         return False
+
+
+def is_reserved(topic: str) -> bool:
+    """Return whether clients may not publish to a topic: `$share/`, and `$SYS/` except for a bridge's state."""
+    return topic.startswith((SYSTEM_TOPICS, "$share/")) and not _BRIDGE_STATE.fullmatch(topic)
 
 
 def check_topic_filter(topic_filter: str) -> None:

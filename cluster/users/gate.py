@@ -32,7 +32,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from cluster.errors import ConfigError
-from cluster.messages import Users
+from cluster.messages import SDK_LISTENER, Users
+from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.users.budgets import FailedLogins
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import Role, User, UsersDocument, decode, encode
@@ -45,7 +46,6 @@ from cluster.wire.mqtt_state import GuestLogin
 
 WRONG: Final = "the name or the secret is wrong"
 NOBODY: Final = "this cluster has users: log in with a user name and password"
-CLIENT_ID_BYTES: Final = 128
 REMEMBERED_MAX: Final = 10_000
 """Maximum entries in each cache of password checks and directory responses. The oldest are evicted first."""
 PERMISSIONS_MAX: Final = 100_000
@@ -428,6 +428,8 @@ class Gate:
         if client_id.partition("/")[0] != prefix:
             reason = f"user {user!r} may use the client ids {prefix!r} and '{prefix}/...'"
             return LoginRefused("client_id", reason, f"the client id {client_id!r}")
+        if request.listener not in ("", SDK_LISTENER) and client_id != prefix:  # firmware dictates an MQTT client id
+            client_id = f"{prefix}/{shortened(client_name(client_id), CLIENT_ID_BYTES - len(prefix.encode()) - 1)}"
         if len(client_id.encode()) > CLIENT_ID_BYTES:
             reason = f"a client id has {CLIENT_ID_BYTES} bytes at most, with the user's name"
             return LoginRefused("client_id", reason, f"a client id of {len(client_id.encode())} bytes")

@@ -670,6 +670,8 @@ class SetWill(Frame, frozen=True, array_like=True, tag=31, gc=False):
     will: DetachedPublication | None
     delay_s: int = 0
     begins_anew: bool = False
+    ends_with_connection: bool = False
+    """Whether the session expiry interval is 0, so that no later connection may resume the session."""
 
 
 class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
@@ -696,6 +698,8 @@ class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
     sent: dict[int, SentMessage]
     received: dict[int, ReceivedMessage]
     gone: list[int]
+    has_expired: bool = False
+    """Whether the session ended with its last connection, so that this connection must make a clean start."""
 
 
 ClientFrame = (

@@ -87,11 +87,13 @@ class KeptClient:
 class MqttWorld:
     """A simulated cluster, its MQTT clients and a virtual clock."""
 
-    def __init__(self, seed, clients, mqtt=None):
+    def __init__(self, seed, clients, mqtt=None, **sections):
         self.rng, self.clients = random.Random(seed), clients
         self.now_ms, self._sockets = 1000, 0
         config = Config(
-            layers=Layers(connection_points=2, access_points=2, matchers=2, exit_points=2), mqtt=mqtt or MqttSettings()
+            layers=Layers(connection_points=2, access_points=2, matchers=2, exit_points=2),
+            mqtt=mqtt or MqttSettings(),
+            **sections,
         )
         self.assembly = Assembly(config, self._output, self._time_us)
 

@@ -202,7 +202,7 @@ class Authentication:
         for number, attempt in list(self._attempts.items()):
             if attempt.bye is None or self._clock.now_ms - attempt.began_ms < REFUSED_MS:
                 return
-            self._connections.refuse(self._table.connections[number], attempt.bye)
+            self._connections.refuse(self._table.connections[number], attempt.bye, is_logged=True)
 
     def cancel(self, number: int) -> None:
         """Drop the login attempt of a closed connection."""

@@ -1,6 +1,6 @@
 """Opens connections, pings them, and closes those whose client is silent or stops reading.
 
-    WAITING   accepted; one Hello of at most 4 kB must arrive within 5 s (by default)
+    WAITING   accepted; one Hello of at most 4 kB must arrive within 5 s (by default; MQTT clients get 60 s)
     OPEN      logged in; frames may arrive in any order
     (closed)  closed by either side; the subscriptions of a non-durable session are removed
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.config import Config
+from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
 from cluster.connection_point.clients.endpoint import ClientEndpoint, SocketEndpoint
 from cluster.connection_point.clients.refusal_log import RefusalLog
@@ -29,6 +30,8 @@ from cluster.wire.frames import Bye
 
 TOKEN_FRAME_BYTES = 8192
 """When token logins are enabled, the size limit for the login frame (Hello) is at least this many bytes."""
+ROUTINE = frozenset({"redirect", "moved", "shutdown"})
+"""The codes of Bye frames that are not logged, because they are part of normal operation."""
 
 
 class Connections:
@@ -67,6 +70,7 @@ class Connections:
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
+        self._mqtt_login_ms = mqtt_limits(config).login_ms
         self.frame_bytes = self._limits.frame_bytes
         self.sockets: dict[int, SocketEndpoint] = {}
         """Endpoints of open sockets, by connection number, including those proxied to another connection point."""
@@ -96,7 +100,9 @@ class Connections:
         """Open a connection unless too many are open. If too many await their login, evict the oldest of those."""
         if len(self._table.connections) >= self._limits.connections:
             self._admission.fail(self._clock.now_ms, self._out)
-            connection.endpoint.send(Bye("too_many", f"{self._limits.connections} connections are open"))
+            bye = Bye("too_many", f"{self._limits.connections} connections are open (client_limits.connections)")
+            self._log(connection, bye)
+            connection.endpoint.send(bye)
             connection.endpoint.close()
             return
         if len(self._waiting) >= self._limits.waiting_clients:
@@ -111,7 +117,7 @@ class Connections:
         self._counters["connections"] = len(self._table.connections)
 
     def handshake_failed(self, address: str, reason: str) -> None:
-        """Count and log a failed TLS handshake."""
+        """Count and log a failed TLS or WebSocket handshake."""
         self._counters["refused"] += 1
         self._admission.fail(self._clock.now_ms, self._out)
         self.refusal_log.write("connection refused: a client", address, reason)
@@ -145,8 +151,14 @@ class Connections:
                 connection.partial_ms = self._clock.now_ms
             connection.endpoint.set_paused(False)
 
-    def refuse(self, connection: Connection, bye: Bye) -> None:
-        """Send the client its pending drop reports and acknowledgements, then a Bye frame, and disconnect it."""
+    def refuse(self, connection: Connection, bye: Bye, *, is_logged: bool = False) -> None:
+        """Send the client its pending drop reports and acknowledgements, then a Bye frame, and disconnect it.
+
+        Args:
+            is_logged: The caller has already logged the reason.
+        """
+        if bye.code not in ROUTINE and not is_logged:
+            self._log(connection, bye)
         if connection.session is not None:
             self._drop_reports.send(connection.session)
             self._report_deferred(connection.session)
@@ -157,6 +169,10 @@ class Connections:
         self.remove(connection)
         connection.endpoint.send(bye)
         connection.endpoint.close()
+
+    def _log(self, connection: Connection, bye: Bye) -> None:
+        outcome = "connection refused" if connection.session is None else "connection closed"
+        self.refusal_log.write_about(outcome, connection.client_id, connection.address, bye.reason)
 
     def closed(self, connection: Connection) -> None:
         """Remove a connection that the client has closed. Closing before the login counts as a failure."""
@@ -212,10 +228,12 @@ class Connections:
         """
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
         limits = self._limits
+        self.refusal_log.tick()
         for connection in self._sweep.batch(now_ms - former_ms):
             pings = now_ms // heartbeat_ms != connection.checked_ms // heartbeat_ms
             connection.checked_ms = now_ms
             session = connection.session
+            login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms
             bye = None
             if connection.ends_ms is not None and now_ms >= connection.ends_ms:
                 bye = Bye("expired", "the login has ended, as its token said")
@@ -224,10 +242,8 @@ class Connections:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
             elif connection.paused or connection.ended:
                 pass  # the socket is not being read, so silence means nothing
-            elif (
-                session is None and not connection.is_authenticating and now_ms - connection.since_ms > limits.login_ms
-            ):
-                bye = Bye("timeout", f"no Hello within {limits.login_ms} ms")
+            elif session is None and not connection.is_authenticating and now_ms - connection.since_ms > login_ms:
+                bye = Bye("timeout", f"no {'CONNECT' if connection.is_mqtt else 'Hello'} within {login_ms} ms")
             elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
                 bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
             elif (

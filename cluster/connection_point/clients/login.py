@@ -78,6 +78,7 @@ class Login:
     def hello(self, connection: Connection, hello: frames.Hello) -> None:
         """Validate a client's first frame, then authenticate the client and log it in. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
+        connection.client_id = hello.client_id
         if len((hello.client_id + hello.user + hello.password).encode()) > (limit := self._connections.login_bytes):
             raise Refusal("too_large", f"client id, user name and password together exceed {limit} bytes")
         if hello.version != frames.VERSION:
@@ -114,6 +115,7 @@ class Login:
 
     def enter(self, connection: Connection, hello: frames.Hello) -> None:
         """Log in an authenticated client, first locating its durable session if needed. Raises Refusal."""
+        connection.client_id = hello.client_id
         if self._client_departure.moving is not None:
             raise Refusal("shutdown", "this connection point is about to leave")
         if self.stops:
@@ -140,7 +142,9 @@ class Login:
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
         if hello.durable and self._resident_sessions.find(hello.client_id) is None and self._resident_sessions.full:
-            raise Refusal("durable", f"{self._durable.sessions} durable sessions live here")
+            raise Refusal(
+                "durable", f"{self._durable.sessions} durable sessions live here, the limit (durable.sessions)"
+            )
         if older is not None:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.endpoint.discards_durable_session:

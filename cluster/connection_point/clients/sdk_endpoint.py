@@ -41,7 +41,6 @@ class SdkEndpoint(SocketEndpoint):
             reason = str(error)
             if connection.session is None and error.announced & 0xFFFF == TLS_PREFIX:
                 reason = "the client speaks TLS, which this port does not: its address begins with kittiwake://"
-                self._connections.refusal_log.write("connection refused: a client", connection.address, reason)
             self._connections.refuse(connection, Bye("too_large", reason))
             return
         if not reader.pending:

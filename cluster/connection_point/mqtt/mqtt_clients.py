@@ -8,8 +8,10 @@ client gets one write per event, and the connection point is never re-entered.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from cluster.config import Config
+from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import SocketEndpoint
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
@@ -34,7 +36,7 @@ from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Bye, ClientFrame, ServerFrame
+from cluster.wire.frames import Bye, ClientFrame, ServerFrame, Welcome
 
 SILENT_HEARTBEATS = 3
 """A proxied MQTT client is disconnected if its session's connection point is silent for this many heartbeats."""
@@ -63,13 +65,14 @@ class MqttClients:
         self.forwarded = forwarded
         self.system_topics = system_topics
         self.home_timeout_ms = SILENT_HEARTBEATS * config.timing.client_heartbeat_ms
-        limits = config.client_limits
+        limits, own_limits = config.client_limits, mqtt_limits(config)
         self._settings = MqttSettings(
+            packet_bytes=own_limits.packet_bytes,
             frame_bytes=limits.frame_bytes,
             publications_per_frame=limits.publications_per_frame,
             attributes=limits.attributes,
             string_bytes=limits.string_bytes,
-            partial_packet_ms=limits.partial_frame_ms,
+            partial_packet_ms=own_limits.partial_packet_ms,
             where=config.mqtt.where,
             keep_alive_s=config.mqtt.keep_alive_s_max or 0,
             separate_copies=tuple(config.mqtt.separate_copies),
@@ -77,7 +80,7 @@ class MqttClients:
             filters=config.filter_limits,
         )
         self._topics = KnownTopics()
-        self._payloads = payloads
+        self.payloads = payloads
         self.clients: dict[int, MqttEndpoint] = {}
         """Endpoints by connection number."""
         self.pending: dict[int, MqttEndpoint] = {}
@@ -88,7 +91,7 @@ class MqttClients:
     def endpoint(self, event: ClientConnected) -> MqttEndpoint:
         """Create the endpoint for a new socket."""
         number = event.connection
-        protocol = MqttConnection(number, self._settings, self._topics, self._payloads, has_users=not self.gate.is_open)
+        protocol = MqttConnection(number, self._settings, self._topics, self.payloads, has_users=not self.gate.is_open)
         endpoint = self.clients[number] = MqttEndpoint(self, event, protocol)
         return endpoint
 
@@ -166,6 +169,10 @@ class MqttEndpoint(SocketEndpoint):
 
     def _translate(self, frame: ServerFrame) -> None:
         self._link.now_us = self._owner.clock.time_us
+        if type(frame) is Welcome:
+            self._protocol.check_will(
+                partial(self.connection.permission.published, payloads=self._owner.payloads, is_mqtt=True)
+            )
         self._protocol.handle_frame(frame)
         self._owner.pending[self._number] = self
 
@@ -184,7 +191,7 @@ class MqttEndpoint(SocketEndpoint):
         self._owner.pending[self._number] = self
 
     def connection_ended(self) -> Sequence[ClientFrame]:
-        if self._is_disconnected:
+        if self._is_disconnected and self.connection.home is None:  # otherwise its packets have yet to be forwarded
             self._owner.clients.pop(self._number, None)
         return () if self.connection.session is None else self._protocol.will_frames()
 
@@ -198,8 +205,13 @@ class MqttEndpoint(SocketEndpoint):
         for frame in self._home.receive(message, self._owner.clock.now_ms):
             self._translate(frame)
         if message.ended:
-            self._translate(Bye("unavailable", "the link to the connection point with this session was interrupted"))
+            self._lose_home("the link to the connection point with this session was interrupted")
             self._sent_goodbye = True
+
+    def _lose_home(self, reason: str) -> None:
+        if not self._link.is_over:
+            self._link.log("connection closed", reason)
+            self._translate(Bye("unavailable", reason))
 
     # Flushing and timers ------------------------------------------------------------------------------------------
 
@@ -208,6 +220,9 @@ class MqttEndpoint(SocketEndpoint):
         owner, protocol = self._owner, self._protocol
         frames = self._write()
         is_drained = False
+        if self._link.is_over and self.connection.session is None and self._home is None:
+            owner.connections.refuse(self.connection, Bye("malformed", "an invalid CONNECT"), is_logged=True)
+            return
         if self._link.is_over and not self._sent_goodbye:
             self._sent_goodbye = True
             frames += [*protocol.will_frames(), protocol.goodbye()]
@@ -231,7 +246,13 @@ class MqttEndpoint(SocketEndpoint):
             owner.out.append(ResumeClient(self._number) if is_reading else PauseClient(self._number))
 
     def _write(self) -> list[ClientFrame]:
-        """Write the buffered packets to the socket, and return the buffered frames."""
+        """Write the buffered packets to the socket and lines to the log, and return the buffered frames."""
+        link = self._link
+        if link.to_log and (link.is_over or self._protocol.is_logged_in):  # the login determines the client's name
+            log, client_id = self._owner.connections.refusal_log, self.connection.client_id or link.client_id
+            for outcome, reason in link.to_log:
+                log.write_about(outcome, client_id, self.connection.address, reason)
+            link.to_log.clear()
         frames, data = self._protocol.take()
         if data and not self._is_disconnected:
             self._owner.system_topics.bytes_sent += len(data)
@@ -257,7 +278,7 @@ class MqttEndpoint(SocketEndpoint):
             if values is not None and permission is not None:
                 protocol.send_metrics(values, permission.admits)
         if self._home is not None and self._home.is_lost(now_ms, owner.home_timeout_ms):
-            self._translate(Bye("unavailable", "the connection point with this session does not respond"))
+            self._lose_home("the connection point with this session does not respond")
         if link.is_over or link.to_client:
             owner.pending[self._number] = self
         return not link.wants_metrics and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

@@ -61,7 +61,7 @@ class MqttSessions:
         state = durable.mqtt
         if state is not None and session.connection is not None and self._table.connections[session.connection].is_mqtt:
             gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
-            self._out.write(session, KeptIdentifiers(state.sent, state.received, gone))
+            self._out.write(session, KeptIdentifiers(state.sent, state.received, gone, session.ends_with_connection))
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""
@@ -81,6 +81,7 @@ class MqttSessions:
         state = durable.mqtt = durable.mqtt or MqttState()
         self._journal.changed(durable)
         if isinstance(frame, SetWill):
+            session.ends_with_connection = frame.ends_with_connection
             state.will, state.will_delay_s = frame.will, frame.delay_s
             state.guest = None if frame.will is None else connection.guest
             return

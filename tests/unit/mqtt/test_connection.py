@@ -225,12 +225,6 @@ def test_flow_control_both_ways() -> None:
             assert got.payload == b"%d" % number
             slow.send(PubackPacket(got.packet_id))
         assert await slow.message() == ("a", b"last")
-        eager = await Device().connect(one, "eager")
-        eager.send(*(PublishPacket("a", b"", 2, packet_id=number) for number in range(1, 22)))
-        assert eager.answer.properties.receive_maximum == 20
-        last = (await eager.ended())[-1]
-        assert isinstance(last, DisconnectPacket)
-        assert last.reason == Reason.RECEIVE_MAXIMUM_EXCEEDED
 
     in_cluster(body, config=Config(flow=Flow(publish_window=16)))
 

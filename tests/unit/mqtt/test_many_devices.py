@@ -196,7 +196,7 @@ def test_a_burst_of_several_windows_is_written_without_waiting_for_a_tick():
 
 
 def test_a_stream_whose_reads_all_end_within_a_packet_is_not_taken_for_stuck():
-    fleet, packet = Fleet(1), encode(PublishPacket("t", b"1"), 5)
+    fleet, packet = Fleet(1, limits=ClientLimits(partial_frame_ms=9000)), encode(PublishPacket("t", b"1"), 5)
     fleet.send({1: packet[:3]})
     for _ in range(15):
         fleet.send({1: packet[3:] + packet + packet[:3]})

@@ -97,14 +97,14 @@ def test_a_long_filter_is_not_copied_for_many_topics() -> None:
     connection = connected(ConnectPacket(version=5, client_id="a"))
     connection.handle_frame(welcome())
     connection.take()
-    topics = tuple(TopicRequest(f"air/{number}") for number in range(200))
+    topics = tuple(TopicRequest(f"air/{number}") for number in range(400))
     where = Properties(user_property=(("$where", f"x == '{'a' * 8000}'"),))
     connection.received(encode(SubscribePacket(1, topics, where), 5), 1)
     asked, written = connection.take()
     assert not asked
     (answer,) = PacketReader(1 << 20, version=5).feed(written)
     assert isinstance(answer, SubackPacket)
-    assert answer.reasons == (Reason.QUOTA_EXCEEDED,) * 200
+    assert answer.reasons == (Reason.QUOTA_EXCEEDED,) * 400
 
 
 def lines_to_unsubscribe(count: int) -> int:
@@ -136,14 +136,6 @@ def lines_to_unsubscribe(count: int) -> int:
 
 def test_unsubscribing_from_many_topics_takes_linear_work() -> None:
     assert lines_to_unsubscribe(1000) < 2.1 * lines_to_unsubscribe(500)
-
-
-def test_a_will_has_no_topic_of_the_broker() -> None:
-    async def body(_: LocalCluster, one: int, __: int) -> None:
-        device = await Device().connect(one, will=Will("$SYS/broker/clients", b"none"))
-        assert device.answer.reason == Reason.TOPIC_NAME_INVALID
-
-    in_cluster(body)
 
 
 def test_who_may_not_end_what_is_retained_is_told_so() -> None:

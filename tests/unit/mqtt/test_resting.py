@@ -41,7 +41,7 @@ def test_the_keep_alive_counts_from_the_last_plain_reading(fleet):
 
 def test_a_partial_packet_ends_the_rest(fleet):
     fleet.send(dict.fromkeys(TEN, READING[:3]))
-    assert_closed_after(fleet, Config().client_limits.partial_frame_ms)
+    assert_closed_after(fleet, 45_000)
 
 
 def test_a_full_socket_is_closed_in_time(fleet):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from cluster.config import ClientLimits
 from cluster.messages import OperatorRequest
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
@@ -28,7 +29,7 @@ SECRETS = (str(stored_secret("made")),)
 
 def limited(limits, **login):
     """Return a simulated cluster, a subscriber, and a device with these rate limits."""
-    world = MqttWorld(0, [])
+    world = MqttWorld(0, [], client_limits=ClientLimits(partial_frame_ms=9000))
     roles = {"lamp": Role({}, "all", "all", limits), "operator": Role({}, "all", "all")}
     users = document.encode(UsersDocument(roles, {name: User(name, SECRETS) for name in roles}))
     world.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))

@@ -106,9 +106,13 @@ async def test_by_web_socket_messages_are_binary_and_bounded() -> None:
             await client.send(b"\x10" + bytes(FIRST_BYTES))
             with pytest.raises(ConnectionClosed, match="1009"):
                 await client.recv()
-        for path, status in (("/", 404), ("/mqtt", 400)):  # without the subprotocol
-            with pytest.raises(InvalidStatus, match=str(status)):
-                await open_web_socket(url + path)
+        with pytest.raises(InvalidStatus, match="400"):
+            await open_web_socket(url, subprotocols=["chat"])  # type: ignore[list-item]
+        for path, offered in (("", ["mqtt"]), ("/ws?key=1", ["chat", "mqttv3.1"]), ("/mqtt", None)):
+            async with open_web_socket(url + path, subprotocols=offered) as client:  # type: ignore[arg-type]
+                assert client.subprotocol == (offered and offered[-1])
+                await client.send(HELLO)
+                assert await client.recv() == WELCOME
 
 
 def request(origin: str | None, host: str) -> bytes:

@@ -123,7 +123,7 @@ def test_connections_beyond_the_most_are_failures() -> None:
         door.login(f"client-{number}")
     for _ in range(RATE):
         assert door.said == []
-        assert door.bye(door.connect()) == frames.Bye("too_many", "6 connections are open")
+        assert door.bye(door.connect()) == frames.Bye("too_many", "6 connections are open (client_limits.connections)")
     door.connect()
     assert door.said == [REST]
 

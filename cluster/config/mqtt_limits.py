@@ -1,0 +1,36 @@
+"""Derives the size and time limits of MQTT clients from the configuration.
+
+The defaults of `client_limits` suit the SDK, and are too tight for devices: firmware sends device lists of megabytes,
+and modems stall for seconds. So MQTT has its own defaults, which apply unless the operator has changed `client_limits`.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from cluster.config.sections import ClientLimits, Config
+
+PACKET_BYTES = 3_000_000
+"""The default maximum packet size. Encoded as base64, such a payload still fits in a subscriber's default queue."""
+TIMEOUT_MS = 60_000
+
+
+class MqttLimits(NamedTuple):
+    packet_bytes: int
+    login_ms: int
+    """Time allowed between opening the socket and CONNECT."""
+    partial_packet_ms: int
+    """How long a client may send nothing in the middle of a packet."""
+
+
+def mqtt_limits(config: Config) -> MqttLimits:
+    """Return the limits that apply to MQTT clients."""
+    limits, defaults = config.client_limits, ClientLimits()
+    packet_bytes = limits.frame_bytes * 3 // 4
+    if limits.frame_bytes >= defaults.frame_bytes:
+        packet_bytes = max(packet_bytes, PACKET_BYTES)
+    return MqttLimits(
+        packet_bytes,
+        TIMEOUT_MS if limits.login_ms == defaults.login_ms else limits.login_ms,
+        TIMEOUT_MS if limits.partial_frame_ms == defaults.partial_frame_ms else limits.partial_frame_ms,
+    )
