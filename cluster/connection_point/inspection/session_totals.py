@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.records import Session
 
 EXACT_SESSIONS: Final = 500
@@ -23,12 +23,19 @@ class SessionTotals:
         """The totals of the last complete pass over the sessions; None if there was none."""
         self._counting: Counter[str] = Counter()
         """The partial totals of the current pass over the sessions."""
+        self._pass_age_ms = PASS_MS
+        """The time since the last pass began. The next pass does not begin before PASS_MS."""
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return
+        self._pass_age_ms += elapsed_ms
+        if self._sweep.is_complete:
+            if self._pass_age_ms < PASS_MS:
+                return
+            self._pass_age_ms = 0
         self._counting.update(_totals(self._sweep.batch(elapsed_ms)))
         if self._sweep.is_complete:
             self._counted, self._counting = dict(self._counting), Counter()
@@ -40,7 +47,7 @@ class SessionTotals:
 def _totals(sessions: Iterable[Session]) -> dict[str, int]:
     queued = durable_queued = subscriptions = 0
     for session in sessions:
-        if not session.subscriptions.held and session.durable is None:
+        if not session.subscriptions.held and (session.durable is None or not session.durable.subscriptions):
             continue  # most devices only publish
         subscriptions += len(session.subscriptions.held)
         if session.durable is None:
