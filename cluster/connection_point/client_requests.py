@@ -72,7 +72,7 @@ class ClientRequests:
             if not isinstance(frame, frames.Hello):
                 raise Refusal("malformed", f"{type(frame).__name__} before Hello")
             self._parts.login.hello(connection, frame)
-        elif type(frame) is frames.Publish:  # Publish and Consumed are hot, and class patterns are slow
+        elif type(frame) is frames.Publish:  # the next four types are hot, and class patterns are slow
             after = connection.publishes_after
             if self._membership.recovering or (after and not self._parts.journal.has(after)):
                 return False
@@ -84,6 +84,10 @@ class ClientRequests:
             self._intake.publish(session, frame, connection.now_us)
         elif type(frame) is frames.Consumed:
             self._consumed(session, frame.count)
+        elif type(frame) is frames.Settle:
+            self._parts.durable_sessions.settle(session, frame)
+        elif type(frame) is frames.KeepIdentifiers:
+            self._parts.mqtt_sessions.handle(connection, session, frame)
         elif self.must_wait(connection, frame):
             return False
         else:
@@ -104,8 +108,6 @@ class ClientRequests:
     def _request(self, connection: Connection, session: Session, frame: frames.ClientFrame) -> None:
         parts = self._parts
         match frame:
-            case frames.Settle():
-                parts.durable_sessions.settle(session, frame)
             case frames.SetAside():
                 connection.allowance -= CHANGE_US + MOVE_US * parts.durable_sessions.set_aside(session, frame)
             case frames.Subscribe() if parts.condition_requests.refuses_shared(connection, session):
@@ -133,7 +135,7 @@ class ClientRequests:
                 connection.allowance -= parts.filter_checker.check(session, frame)
             case frames.EmitState():
                 connection.allowance -= parts.folds.emit_state(session, frame)
-            case frames.KeepIdentifiers() | frames.SetWill() | frames.PublishAgain():
+            case frames.SetWill() | frames.PublishAgain():
                 parts.mqtt_sessions.handle(connection, session, frame)
             case frames.EndTurn(request, cost_us):
                 if not connection.is_mqtt:

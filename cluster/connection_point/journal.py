@@ -6,6 +6,9 @@ Done and Welcome to a client, and a durable session's notifications. They are re
 
 A batch contains the writes of one round. A changed durable session is asked for its writes once per round, however
 often it changed (`durable/`). Valid publications are written individually (`valid/valid.py`).
+
+A change that nothing waits for does not start a batch, since each batch costs a disk sync. Such a change is written
+with the next batch, or after the next tick.
 """
 
 from __future__ import annotations
@@ -251,6 +254,7 @@ class Journal:
         """Whether the oldest pending batch is waiting for disk space."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
+        self._changed_quietly: dict[Journalled, None] = {}
         self._actions: list[Callable[[], None]] = []
         self._batches: deque[tuple[int, _Batch]] = deque()
         self._last = 0  # the number of the last batch passed to the shell
@@ -270,13 +274,23 @@ class Journal:
         """Add a write to the current batch."""
         self._writes.append(write)
 
-    def changed(self, one: Journalled) -> None:
-        """Mark an object as changed, so that its writes are gathered into the current batch."""
-        self._changed[one] = None
+    def changed(self, one: Journalled, *, can_wait: bool = False) -> None:
+        """Mark an object as changed, so that its writes are gathered into the current batch.
+
+        Args:
+            can_wait: Keep the batch open until another change needs the disk, or until the next tick.
+        """
+        (self._changed_quietly if can_wait else self._changed)[one] = None
+
+    def tick(self) -> None:
+        """Make the next `take` return the changes that were allowed to wait."""
+        if self._changed_quietly:
+            self._changed |= self._changed_quietly
 
     def gone(self, one: Journalled) -> None:
         """Stop collecting the pending writes of an object that was deleted."""
         self._changed.pop(one, None)
+        self._changed_quietly.pop(one, None)
 
     def has(self, number: int) -> bool:
         """Return whether the batch with this number is on disk."""
@@ -302,7 +316,7 @@ class Journal:
             return None
         batch = _Batch(actions=self._actions)
         writes, self._writes, self._actions = self._writes, [], []
-        changed, self._changed = self._changed, {}
+        changed, self._changed, self._changed_quietly = self._changed | self._changed_quietly, {}, {}
         for one in changed:
             more, receipt = one.gather()
             writes += more

@@ -128,14 +128,14 @@ class ConnectionPoint:
         """Handle one event, and return the resulting instructions in order."""
         parts = self.parts
         match event:
-            case ClientBytes():
-                self._read((event,))
-            case ClientReads():  # these are hot, and patterns with arguments are slow
-                self._read(event.reads)
+            case Drained():  # the first four are hot, and patterns with arguments are slow
+                self._end_round()
             case Received():
                 self._peer_messages.take(event.peer, event.message)
-            case Drained():
-                self._end_round()
+            case ClientBytes():
+                self._read((event,))
+            case ClientReads():
+                self._read(event.reads)
             case Tick(now_ms):
                 self._tick(now_ms)
             case ClientConnected():

@@ -97,6 +97,11 @@ class DeliveryProgress:
     def has_credit(self) -> bool:
         return self._used < self.window and (not self.flight or self._used_bytes < self._flow.flight_bytes)
 
+    @property
+    def is_half_free(self) -> bool:
+        """Whether at least half of the client's window is free, both in notifications and in bytes."""
+        return 2 * self._used <= self.window and 2 * self._used_bytes <= self._flow.flight_bytes
+
     def next(self) -> OwedNotification | None:
         while self.ready and self.ready[0] not in self._queue.entries:
             self.ready.popleft()
@@ -119,6 +124,7 @@ class DeliveryProgress:
         if not self.is_open:
             return out
         queue = self._queue
+        end = min(queue.stored, end)
         gaps = queue.settled.below(self.sent) >= self._config.unsettled_ranges
         while self.ready and self._used < self.window:
             position = self.ready[0]
@@ -127,7 +133,7 @@ class DeliveryProgress:
                 self.ready.popleft()
                 continue
             new = position > self.sent
-            if position > min(queue.stored, end) or position in queue.unstored or (new and gaps):
+            if position > end or position in queue.unstored or (new and gaps):
                 break
             if self.flight and self._used_bytes >= self._flow.flight_bytes:
                 break
@@ -139,7 +145,8 @@ class DeliveryProgress:
             self._used += 1
             self._used_bytes += cost
             self.flight[position] = cost
-            self.sent = max(self.sent, position)
+            if new:
+                self.sent = position
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
                 out.append(self._batch(entries))
                 entries, size = [], 0

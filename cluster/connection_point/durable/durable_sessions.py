@@ -223,7 +223,12 @@ class DurableSessions:
             raise Refusal("malformed", "the columns of Settle are not of uint64")
         acknowledged, handed, refused = (columns.unpack(columns.UINT64, column) for column in packed)
         now_ms = self._clock.now_ms
-        if not (durable.acknowledge(acknowledged) and durable.count_handed(handed) and durable.refuse(refused, now_ms)):
+        # An MQTT client acknowledges each message by itself, where the SDK sends batches.
+        if not (
+            durable.acknowledge(acknowledged, can_wait=session.publications.is_mqtt)
+            and durable.count_handed(handed)
+            and durable.refuse(refused, now_ms)
+        ):
             raise Refusal("malformed", "Settle names a position that was never sent")
         if durable.has_delayed:
             self._retrying[durable.number] = durable
@@ -266,6 +271,7 @@ class DurableSessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
     def tick(self) -> None:
+        self._journal.tick()
         for number, durable in list(self._retrying.items()):
             durable.retry_due(self._clock.now_ms)
             if not durable.has_delayed:

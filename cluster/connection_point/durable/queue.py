@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable
+from operator import attrgetter
 
 import msgspec
 
@@ -65,28 +66,29 @@ class UnsettledQueue:
     def add(self, entry: OwedNotification, *, stored: bool = False) -> None:
         """Add a notification at its own position, and schedule it for writing unless it is already `stored`."""
         size = entry.size
-        self._append(entry)
+        self._append(entry, size)
         self.bytes += size
         self._usage.bytes += size
         if not stored:
             self._fresh.append(entry)
 
-    def _append(self, entry: OwedNotification) -> None:
+    def _append(self, entry: OwedNotification, size: int) -> None:
         self._count += 1
-        self._ends += entry.size
+        self._ends += size
         entry.count, entry.end = self._count, self._ends
         self.entries[entry.position] = entry
 
     def sort(self) -> None:
         """Restore position order after out-of-order additions. Takes a few milliseconds for thousands of entries."""
         for position in sorted(self.entries):
-            self._append(self.entries.pop(position))
+            entry = self.entries.pop(position)
+            self._append(entry, entry.size)
 
     def remove(self, position: int) -> None:
         """Remove a notification and mark its position as done (settled)."""
-        entry = self.entries.pop(position)
-        self.bytes -= entry.size
-        self._usage.bytes -= entry.size
+        size = self.entries.pop(position).size
+        self.bytes -= size
+        self._usage.bytes -= size
         self.settled.add(position)
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
@@ -151,7 +153,7 @@ class UnsettledQueue:
     def appends(self) -> list[Write]:
         """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
         writes: list[Write] = []
-        fresh, self._fresh = sorted(self._fresh, key=lambda entry: entry.position), []
+        fresh, self._fresh = sorted(self._fresh, key=attrgetter("position")), []
         begin = 0
         for end in range(1, len(fresh) + 1):
             if end < len(fresh) and fresh[end].position == fresh[end - 1].position + 1:
@@ -202,7 +204,7 @@ class UnsettledQueue:
                 self.settled.add_all(max(low, upto + 1), high)
         self.unstored.update(entry.position for entry in self._fresh if entry.position < begin)
         for entry in own:
-            self._append(entry)
+            self._append(entry, entry.size)
         return own
 
     def check(self) -> None:

@@ -225,6 +225,8 @@ class DurableSession(SessionQueue):
         payloads = columns.cut(chunk.payload, lengths)
         blocked = Position(0)
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
+        blocks = {own: self._blocks(own) for own in set(numbers)}
+        queue, ready, shelf = self._queue, self._delivery_progress.ready, self._shelf
         for run, sequence, own, payload, facts in zip(
             columns.unpack(columns.UINT32, chunk.run),
             columns.unpack(columns.UINT64, chunk.sequence),
@@ -233,16 +235,16 @@ class DurableSession(SessionQueue):
             chunk.facts or repeat(None, len(chunk)),
             strict=True,
         ):
-            read, aside = self._shelf.split(own)
-            entry = OwedNotification(
-                0, chunk.runs[run], sequence, read, payload, self._blocks(read), False, facts, told_under
-            )
-            if aside:
-                self._shelf.put(entry, aside)
-                if not read:
+            entry = OwedNotification(0, chunk.runs[run], sequence, own, payload, blocks[own], False, facts, told_under)
+            if shelf.numbers:
+                entry.numbers, aside = shelf.split(own)
+                entry.blocks = self._blocks(entry.numbers)
+                if aside:
+                    shelf.put(entry, aside)
+                if not entry.numbers:
                     continue
-            self._queue.push(entry)
-            self._delivery_progress.ready.append(entry.position)
+            queue.push(entry)
+            ready.append(entry.position)
             if entry.blocks:
                 blocked = Position(entry.position)
         self.save()
@@ -460,6 +462,8 @@ class DurableSession(SessionQueue):
 
         Notifications that the guard rejects are settled instead.
         """
+        if not self._delivery_progress.ready:
+            return []
         withheld: list[OwedNotification] = []
         batches = self._delivery_progress.take(self._places.end, guard, withheld)
         for entry in withheld:
@@ -470,9 +474,17 @@ class DurableSession(SessionQueue):
         """Acknowledge all notifications up to position `upto`. Return False if that position was never sent."""
         return self._settlement.consume(upto)
 
-    def acknowledge(self, positions: Iterable[int]) -> bool:
-        """Remove the notifications that the client acknowledges. Return False if one of them was never sent."""
-        return self._settlement.acknowledge(positions)
+    def acknowledge(self, positions: Iterable[int], *, can_wait: bool = False) -> bool:
+        """Remove the notifications that the client acknowledges. Return False if one of them was never sent.
+
+        Args:
+            can_wait: Allow the disk write to wait for a tick, unless the client needs its window slots back sooner.
+        """
+        before = len(self._queue.entries)
+        is_valid = self._settlement.acknowledge(positions)
+        if len(self._queue.entries) < before:
+            self._journal.changed(self, can_wait=can_wait and self._delivery_progress.is_half_free)
+        return is_valid
 
     def count_handed(self, positions: Iterable[int]) -> bool:
         """Count a delivery for positions that the client passed to its application. False if one was never sent."""
@@ -603,7 +615,7 @@ class DurableSession(SessionQueue):
     def gather(self) -> tuple[list[Write], _Receipt]:
         """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
         queue = self._queue
-        given = queue.fresh_below_stored()
+        given = queue.fresh_below_stored() if queue.unstored else []
         writes = [*queue.appends(), *queue.discard(self.upto), *self._shelf.gather()]
         writes.append(SaveSession(self.number, msgspec.msgpack.encode(self._state())))
         if self._delivery_progress.counted:

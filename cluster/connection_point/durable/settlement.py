@@ -71,12 +71,17 @@ class Settlement:
         return True
 
     def acknowledge(self, positions: Iterable[int]) -> bool:
-        """Remove the notifications that the client acknowledges. Return False if one of them was never sent."""
+        """Remove the notifications that the client acknowledges. Return False if one of them was never sent.
+
+        The caller must save the session.
+        """
+        queue, progress = self._queue, self._delivery_progress
         for position in positions:
-            if position > self._delivery_progress.sent:
+            if position > progress.sent:
                 return False
-            if position in self._queue.entries:
-                self._settle(position)
+            if position in queue.entries:
+                queue.remove(position)
+                progress.settled(position)
         return True
 
     def handed(self, positions: Iterable[int]) -> bool:
