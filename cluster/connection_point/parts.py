@@ -231,7 +231,6 @@ class Parts:
             config, membership, table, out, counters, watermarks, journal, validity, folds
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
-        self.notification_intake = NotificationIntake(clock, table, counters, watermarks, journal, run_tokens, folds)
         self.fold_moves = FoldMoves(membership, table, channel, resumption, changes, validity)
         self.notification_writer = NotificationWriter(
             config,
@@ -245,4 +244,7 @@ class Parts:
             run_tokens,
             self.initial_delivery,
             self.fold_moves,
+        )
+        self.notification_intake = NotificationIntake(
+            clock, table, counters, watermarks, journal, run_tokens, folds, self.notification_writer
         )

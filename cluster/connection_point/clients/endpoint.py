@@ -30,6 +30,13 @@ class ClientEndpoint(ABC):
     def send(self, frame: ServerFrame) -> None:
         """Send a frame to the client. Do not modify it: frames for different clients may share their data."""
 
+    def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
+        """Send notifications that the client will not acknowledge, given as columns of a Notify frame.
+
+        Returns False, having done nothing, if the notifications must be queued and passed to `send` instead.
+        """
+        return False
+
     @abstractmethod
     def close(self) -> None:
         """Close the connection after the frames sent so far."""

@@ -15,6 +15,7 @@ from operator import itemgetter
 import numpy as np
 
 from cluster.connection_point.delivery.notification_shares import shares
+from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries
@@ -48,6 +49,7 @@ class NotificationIntake:
         journal: Journal,
         tokens: RunTokens,
         folds: Folds,
+        writer: NotificationWriter,
     ) -> None:
         self._clock = clock
         self._table = table
@@ -56,6 +58,7 @@ class NotificationIntake:
         self._journal = journal
         self._tokens = tokens
         self._folds = folds
+        self._writer = writer
         self._groups = GroupDeliveries()
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
@@ -88,7 +91,7 @@ class NotificationIntake:
                 chunk, results = self._folds.take(session, chunk)
                 if results is not None:
                     self._enqueue(session, results, exit_point, message, runs)
-            if len(chunk):
+            if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 self._enqueue(session, chunk, exit_point, message, runs)
         self._tokens.received(exit_point, message)
 

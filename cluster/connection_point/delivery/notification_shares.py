@@ -40,16 +40,18 @@ def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
     used, chosen = list(range(len(names))), range(size // 4)
     if len(message.sessions) == 4:
         hits = message.matches, message.numbers
-        chunk = Chunk(names, message.run, message.sequence, message.lengths, *hits, message.payload)
-        yield int.from_bytes(message.sessions, "little"), chunk, used, chosen
+        whole = Chunk(names, message.run, message.sequence, message.lengths, *hits, message.payload)
+        yield int.from_bytes(message.sessions, "little"), whole, used, chosen
         return
     has_single_hits = len(message.numbers) == len(message.matches)
     begin = first = 0
+    chunk: Chunk | None = None
     for number in unpack(UINT32, message.sessions):
         matches = message.matches[begin : begin + size]
         last = first + (size if has_single_hits else 4 * sum(unpack(UINT32, matches)))
         numbers = message.numbers[first:last]
-        chunk = Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
+        if chunk is None or numbers != chunk.numbers or matches != chunk.matches:
+            chunk = Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
         yield number, chunk, used, chosen
         begin, first = begin + size, last
 

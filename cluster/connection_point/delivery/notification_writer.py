@@ -2,6 +2,9 @@
 
 The session's queue decides what happens when a client falls behind: see `queue/outbox.py` and `durable/`.
 
+QoS 0 notifications for an MQTT client that keeps up skip the empty queue, once per round (`send_directly`). The limit
+of one write per round lets a full socket report itself before the client is sent more.
+
 Drops are counted at once but reported to the client in batches, because a frame per drop would cost as much as the
 notification. A report is sent DROP_REPORT_MS after the previous one, or earlier if it must precede further
 notifications, the answer to a subscription change, or the end of the connection.
@@ -12,6 +15,7 @@ from __future__ import annotations
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.delivery.drop_reports import DropReports
+from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import DurableSession
@@ -26,6 +30,8 @@ from cluster.wire.frames import Bye
 
 DROP_REPORT_MS = 100
 """The minimum interval between drop reports to a client that is sent nothing else."""
+DIRECT_BYTES = 64 << 10
+"""The maximum payload bytes of a batch of notifications that skips its client's queue."""
 
 
 class NotificationWriter:
@@ -58,6 +64,30 @@ class NotificationWriter:
         self._initial_delivery = initial_delivery
         self._unreported: dict[int, Session] = {}
         """The sessions, by number, whose drop report is being delayed."""
+        self._sent_directly: set[int] = set()
+        """The connections that `send_directly` has written to in this round."""
+
+    def send_directly(self, session: Session, chunk: Chunk) -> bool:
+        """Send notifications past a session's empty in-memory queue. Return False if they must be queued instead."""
+        number, outbox = session.connection, session.outbox
+        if number is None or number in self._sent_directly or chunk.facts or len(chunk.payload) > DIRECT_BYTES:
+            return False
+        connection = self._table.connections[number]
+        if (
+            not connection.is_mqtt
+            or connection.full_ms is not None
+            or session.subscriptions.serving
+            or session.arrived
+            or not outbox.is_idle
+            or not connection.endpoint.send_unacknowledged(chunk.payload, chunk.matches, chunk.numbers)
+        ):
+            return False
+        count = len(chunk.run) >> 2
+        self._sent_directly.add(number)
+        self._counters["notifications"] += count
+        self._recent.sent(session.key, outbox.flight.sent, [chunk])
+        outbox.flight.bypass(count)
+        return True
 
     def tick(self) -> None:
         """Mark the sessions whose delayed drop report is due, so that the next `flush` sends it."""
@@ -77,6 +107,7 @@ class NotificationWriter:
 
     def flush(self) -> None:
         """Send the pending notifications and drop reports of every session that has changed since the last call."""
+        self._sent_directly.clear()
         if not self._table.touched:
             return
         touched, self._table.touched = self._table.touched, {}
@@ -138,9 +169,10 @@ class NotificationWriter:
             for drops in durable.take_drops():
                 self._out.write(session, drops)
         dropped, dead = durable.take_counts()
-        session.traffic.durable_dropped += dropped + dead
-        self._counters["dropped"] += dropped
-        self._counters["dropped_quota"] += dropped
-        self._counters["dead_letters"] += dead
+        if dropped or dead:
+            session.traffic.durable_dropped += dropped + dead
+            self._counters["dropped"] += dropped
+            self._counters["dropped_quota"] += dropped
+            self._counters["dead_letters"] += dead
         if session.holds:
             self._tokens.release(session)

@@ -17,6 +17,7 @@ class Flight:
         self.consumed = 0
         self._batches: list[tuple[int, int]] = []  # (`sent` after the batch, bytes); a deque would cost 760 bytes
         self._bytes = 0
+        self._bypassed = 0  # notifications that the client's reports do not count
 
     @property
     def credit(self) -> int:
@@ -36,8 +37,14 @@ class Flight:
         self._batches.append((self.sent, size))
         self._bytes += size
 
+    def bypass(self, count: int) -> None:
+        """Record notifications that were sent while none was in flight, and that the client will not report."""
+        self._bypassed += count
+        self.sent = self.consumed = self.sent + count
+
     def consume(self, count: int) -> bool:
         """Record that the client has consumed `count` notifications in total. Return False if that is out of range."""
+        count += self._bypassed
         if not self.consumed <= count <= self.sent:
             return False
         self.consumed = count

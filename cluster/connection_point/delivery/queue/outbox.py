@@ -136,6 +136,12 @@ class Outbox(SessionQueue):
         return self.queued + self.flight.sent - self.flight.consumed
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no notification is queued or in flight, and no drop is still to be reported."""
+        flight, drops = self.flight, self.drops
+        return not (self._fresh_messages or self._messages or flight.sent != flight.consumed or (drops.total and drops))
+
+    @property
     def queued_bytes(self) -> int:
         """The total `Chunk.size` of the queued notifications."""
         return self._bytes + self._fresh_bytes
