@@ -48,6 +48,12 @@ class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """If a retained publication of the sender has a version below this, older ones with its key are already deleted."""
 
 
+class ValidSearches(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=60, gc=False):
+    """A batch of search requests and result pages for one connection point."""
+
+    messages: list[FindValid | FoundValid]
+
+
 class WithdrawValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=3, gc=False):
     """Withdraw the retained publication with this sequence number, for the given publisher instances (None for all)."""
 
@@ -129,6 +135,7 @@ class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 AboutValid = (
     FindValid
     | FoundValid
+    | ValidSearches
     | WithdrawValid
     | WithdrawnValid
     | TakeValid

@@ -85,6 +85,13 @@ def test_aiomqtt(ports: list[int]) -> None:
     asyncio.run(talk())
 
 
+def test_the_benchmark_of_retained_topics() -> None:
+    small = ["--retained", "200", "--subscriptions", "40", "--devices", "10", "--runs", "1", "--connection-points", "2"]
+    results = json.loads(printed([sys.executable, "-m", "bench.devices.retained", *small, "--json"]))["kittiwake"]
+    assert [one["wrong"] for one in results.values()] == [0] * 5
+    assert all(one["cpu_ms"] > 0 for one in results.values())
+
+
 def test_the_benchmark_of_devices() -> None:
     small = ["--clients", "20", "--filters", "3", "--seconds", "1", "--json"]
     figures = json.loads(printed([sys.executable, "-m", "bench.devices", *small]))

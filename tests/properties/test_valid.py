@@ -11,12 +11,12 @@ import pytest
 from cluster import parse
 from cluster.config import ClientLimits, ValidSettings
 from cluster.connection_point.valid.initial import Initial
+from cluster.connection_point.valid.search import ValidSearch
 from cluster.connection_point.valid.valid import (
     KEPT_BYTES,
     Kept,
     Key,
     ValidPublications,
-    ValidSearch,
     inward,
     outward,
     well_formed,

@@ -6,7 +6,7 @@ session they go into its queue, which preserves that order even while the client
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 
@@ -85,8 +85,7 @@ class InitialDelivery:
 
     def give(self, number: int, session: Session) -> None:
         """Write retained publications to the client while it has credit, and request further pages."""
-        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
-        for initial in list(islice(asking, SERVED_AT_ONCE)):
+        for initial in _being_served(session):
             while credit := session.outbox.flight.credit:
                 found, passed = initial.take(
                     min(credit, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial)
@@ -117,8 +116,7 @@ class InitialDelivery:
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
         """Add retained publications to a durable session's queue while it has capacity, and request further pages."""
-        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
-        for initial in list(islice(asking, SERVED_AT_ONCE)):
+        for initial in _being_served(session):
             if self._queue_some(session, durable, initial):
                 self._validity.forget(number, initial)
                 durable.served(initial.number)
@@ -176,6 +174,18 @@ class InitialDelivery:
         """Cancel the searches for retained publications of a session whose connection has closed."""
         for initial in session.subscriptions.serving.values():
             self._validity.forget(number, initial)
+
+
+def _being_served(session: Session) -> Iterator[Initial]:
+    """Yield the session's first SERVED_AT_ONCE searching subscriptions, and one more for each that finishes."""
+    visited: set[int] = set()
+    while True:
+        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
+        unvisited = [initial for initial in islice(asking, SERVED_AT_ONCE) if initial.number not in visited]
+        if not unvisited:
+            return
+        visited.update(initial.number for initial in unvisited)
+        yield from unvisited
 
 
 def _wanted(session: Session, initial: Initial) -> Callable[[ValidPublication], bool] | None:

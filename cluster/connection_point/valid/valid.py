@@ -1,8 +1,8 @@
-"""Stores and searches the retained (valid) publications that were published through one connection point.
+"""Stores the retained (valid) publications that were published through one connection point.
 
 A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
-matchers reject it. Searches return pages in that order. Each request carries its start key, so the store keeps no
-cursor between pages. Publications added during a search reach the subscription live.
+matchers reject it. Searches (`search.py`) return pages in that order. Each request carries its start key, so the store
+keeps no cursor between pages.
 
 A withdrawal can overtake a copy of the publication that is being retransmitted or handed over. The store therefore
 keeps tombstones for recent withdrawals, and ignores the publications that they name.
@@ -21,8 +21,9 @@ from __future__ import annotations
 
 import math
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import islice
 
 import msgspec
 from sortedcontainers import SortedDict, SortedList
@@ -36,14 +37,11 @@ from cluster.connection_point.journal import (
     SaveValid,
     SaveWithdrawal,
 )
-from cluster.language import normal_matches
-from cluster.language.normal import NormalForm
+from cluster.connection_point.valid.index import Key as Key
+from cluster.connection_point.valid.index import ValidIndex
 from cluster.messages import KeyHolder, ValidPublication
 from cluster.users.names import owner_of
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
-
-Key = tuple[str, int, int]
-"""(publisher, instance, sequence)."""
 
 WITHDRAWALS_REMEMBERED = 10_000
 EXPIRED_AT_ONCE = 2_000
@@ -51,7 +49,7 @@ EXPIRED_AT_ONCE = 2_000
 KEPT_BYTES = 400
 """The approximate memory overhead of one stored publication."""
 
-_attributes = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None])
+attributes_of = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 
 
 @dataclass(slots=True)
@@ -94,6 +92,7 @@ class ValidPublications:
         self._counts: Counter[str] = Counter()  # publications per user
         self._result_counts: Counter[str] = Counter()  # by `_result_kind`
         self._result_bytes: Counter[str] = Counter()
+        self.index = ValidIndex()
         self.bytes = 0
         self.decisions = 0
         """How many publications have stopped waiting for a version. Searches blocked by one retry when this grows."""
@@ -181,6 +180,7 @@ class ValidPublications:
 
     def _put(self, key: Key, valid: Kept) -> None:
         self._valid[key] = valid
+        self.index.add(key, attributes_of(valid.payload))
         self._counts[owner_of(key[0])] += 1
         self.bytes += valid.size
         self._count_result(key, valid, 1)
@@ -202,6 +202,7 @@ class ValidPublications:
         valid = self._valid.pop(key, None)
         if valid is None:
             return False
+        self.index.remove(key, attributes_of(valid.payload))
         user = owner_of(key[0])
         self._counts[user] -= 1
         if not self._counts[user]:
@@ -349,19 +350,36 @@ class ValidPublications:
             count += 1
         return count
 
-    def entries(self, after: Key | None, now_ms: int) -> Iterator[tuple[Key, Kept]]:
-        """Yield the unexpired publications after a key, in key order. Do not modify the store while iterating."""
-        keys = self._valid if after is None else self._valid.irange(after, inclusive=(False, False))
-        for key in keys:
-            valid = self._valid[key]
-            if valid.expires_ms is None or valid.expires_ms > now_ms:
+    def keys_after(self, after: Key | None) -> Iterator[Key]:
+        """Return the ids of the stored publications after `after`, in order. Do not modify the store meanwhile."""
+        keys: Iterator[Key] = self._valid.irange(after, inclusive=(False, False))
+        return keys
+
+    def entries(self, keys: Iterable[Key] | None, now_ms: int) -> Iterator[tuple[Key, Kept]]:
+        """Yield the unexpired publications with these ids, or all in order if `keys` is None."""
+        for key in self._valid if keys is None else keys:
+            valid = self._valid.get(key)
+            if valid is not None and (valid.expires_ms is None or valid.expires_ms > now_ms):
                 yield key, valid
+
+    def build_index(self, most: int) -> None:
+        """Add up to `most` more publications to the attribute index that is being built, if there is one."""
+        building = self.index.building
+        if building is None:
+            return
+        keys = list(islice(self.keys_after(building.built_upto), most))
+        for key in keys:
+            building.add(key, attributes_of(self._valid[key].payload))
+            building.built_upto = key
+        if len(keys) < most:
+            building.is_complete, self.index.building = True, None
 
     def check(self) -> None:
         """Assert the store's invariants. This is slow and meant for tests."""
         assert self.bytes == sum(valid.size for valid in self._valid.values())
         expiring = [(valid.expires_ms, key) for key, valid in self._valid.items() if valid.expires_ms is not None]
         assert sorted(expiring) == list(self._expiring)
+        self.index.check({key: attributes_of(valid.payload) for key, valid in self._valid.items()})
         assert len(self._withdrawn) <= WITHDRAWALS_REMEMBERED
         assert self._counts == Counter(owner_of(publisher) for publisher, _, _ in self._valid)
         assert not any(key in self._withdrawn for key in self._valid)
@@ -370,50 +388,6 @@ class ValidPublications:
         assert {key for keys in self._undecided.values() for key in keys} == {
             key for key, valid in named.items() if not valid.decided
         }
-
-
-class ValidSearch:
-    """An incremental search that produces one page of the retained publications that match a filter."""
-
-    def __init__(
-        self, form: NormalForm, after: Key | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
-    ) -> None:
-        self._form = form
-        self.cost = cost
-        """The cost of evaluating the filter once, relative to a small filter."""
-        self.after = after
-        self._most = most
-        self._bytes_left = most_bytes
-        self._looks_left = most_looked_at
-        self.found: list[ValidPublication] = []
-        self.ended = False
-        self.waits = False
-        """Whether the search is blocked at a publication that still awaits its version, and so may yet be dropped."""
-
-    @property
-    def full(self) -> bool:
-        """Whether the page is ready to send, because the search has ended or reached a size or scan limit."""
-        return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
-
-    def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
-        """Test up to `looks` more publications against the filter. Return the number tested times `cost`."""
-        count = 0
-        self.waits = False
-        for key, valid in store.entries(self.after, now_ms):
-            if count >= looks or self.full:
-                break
-            if not valid.decided:
-                self.waits = True
-                break
-            count += 1
-            self._looks_left -= 1
-            self.after = key
-            if normal_matches(self._form, _attributes.decode(valid.payload)):
-                self.found.append(outward(key, valid, now_ms))
-                self._bytes_left -= len(valid.payload) + len(key[0]) + 24
-        else:
-            self.ended = True
-        return max(count * self.cost, 1)
 
 
 def _result_kind(publisher: str) -> str:
@@ -445,7 +419,7 @@ def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
 def well_formed(payload: bytes, limits: ClientLimits) -> bool:
     """Return whether the matchers will accept the payload. This mirrors the validation in `index/batch.py`."""
     try:
-        attributes = _attributes.decode(payload)
+        attributes = attributes_of(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError):
         return False
     return _named(payload) <= limits.attributes and _sound(attributes, limits)

@@ -1,6 +1,7 @@
 """Sends and answers the requests about retained (valid) publications between connection points.
 
     FindValid      Return one page of the publications that match a new subscription's filter (`initial.py`).
+    ValidSearches  Several FindValid requests and replies, which one round has produced for the same peer.
     WithdrawValid  Delete an unpublished publication. The client gets Done when all connection points have replied.
     TakeValid      Store these publications. A departing connection point sends this after its last client has gone.
     FindKeys, ReplaceValid    The two phases of replacing a publication (`replacing.py`).
@@ -24,11 +25,11 @@ from cluster.config import Config
 from cluster.connection_point.journal import Journal, OfValid, Recovered
 from cluster.connection_point.valid.initial import Initial, PartialAnswer
 from cluster.connection_point.valid.replacing import NOBODY, Deny, Permits, Replacing
+from cluster.connection_point.valid.search import ValidSearch
 from cluster.connection_point.valid.valid import (
     Kept,
     Key,
     ValidPublications,
-    ValidSearch,
     inward,
     outward,
     well_formed,
@@ -49,6 +50,7 @@ from cluster.messages import (
     WithdrawValid,
 )
 from cluster.messages.ids import first_number
+from cluster.messages.valid import ValidSearches
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 
 RETRY_MS = 1_000
@@ -57,6 +59,8 @@ LOOKS = 200
 """How many retained publications one search step may scan with a small filter, at about 5 us each."""
 LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
+INDEXED_PER_LOOK = 4
+"""Adding this many publications to a new attribute index costs about as much as testing one against a filter."""
 PIECE = 256
 PIECE_BYTES = 32 << 10
 """The payload size at which a batch of retained publications, for a search or a handover, is full."""
@@ -125,6 +129,7 @@ class Validity:
         self._asking: dict[Asker, Initial] = {}
         self._pieces: dict[tuple[int, int], ValidSearch] = {}  # running searches, by (requester's slot, request id)
         self._held_up: dict[tuple[int, int], ValidSearch] = {}  # searches blocked at an undecided publication
+        self._unsent: dict[int, list[FindValid | FoundValid]] = {}  # by peer's slot; `step` sends them as one message
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
         self._floors: dict[int, int] = {}  # by slot, the highest `FoundValid.floor` received
         self._withdrawals: dict[int, Withdrawal] = {}
@@ -252,6 +257,7 @@ class Validity:
         self._silent = True
         self._pieces.clear()
         self._held_up.clear()
+        self._unsent.clear()
         self.replacing.void()
 
     def go_on(self) -> None:
@@ -298,7 +304,7 @@ class Validity:
         if slot == self._slot:
             self._find(slot, question)
         else:
-            self._send_all([slot], question)
+            self._unsent.setdefault(slot, []).append(question)
 
     def forget(self, session: int, initial: Initial) -> None:
         """Stop the search for a subscription that has received all results or has been closed."""
@@ -394,7 +400,7 @@ class Validity:
         """Send the next batch of publications, or finish the handover if none remain."""
         handover = self._handover
         assert handover is not None, "nobody leaves"
-        handover.chunk = list(islice(self.store.entries(handover.after, self.now_ms), PIECE))
+        handover.chunk = list(islice(self.store.entries(self.store.keys_after(handover.after), self.now_ms), PIECE))
         size = 0
         for place, (_, kept) in enumerate(handover.chunk):
             size += len(kept.payload)
@@ -440,6 +446,9 @@ class Validity:
                 self._find(sender, content)
             case FoundValid():
                 self._found(content)
+            case ValidSearches(messages):
+                for message in messages:
+                    self.received(sender, message, leaving=leaving)
             case WithdrawValid(query, publisher, instances, sequence):
                 withdrawn = self.store.withdraw(publisher, instances, sequence)
                 self._send_when_written(sender, WithdrawnValid(query, withdrawn))
@@ -494,8 +503,8 @@ class Validity:
 
     @property
     def busy(self) -> bool:
-        """Whether `step` has a search for retained publications to advance."""
-        return bool(self._pieces)
+        """Whether `step` has a search to advance, a request to send or an index to build."""
+        return bool(self._pieces or self._unsent or self.store.index.building)
 
     def step(self) -> None:
         """Advance the searches for retained publications round-robin within a scan budget, and send finished pages."""
@@ -503,6 +512,7 @@ class Validity:
             self._decisions = self.store.decisions
             self._pieces |= self._held_up
             self._held_up = {}
+        self.store.build_index(LOOKS * INDEXED_PER_LOOK)
         left = LOOKS
         while self._pieces and left > 0:
             key = next(iter(self._pieces))
@@ -516,7 +526,10 @@ class Validity:
             if sender == self._slot:
                 self._found(answer)
             else:
-                self._send_all([sender], answer)
+                self._unsent.setdefault(sender, []).append(answer)
+        while self._unsent:
+            slot, messages = self._unsent.popitem()
+            self._send_all([slot], messages[0] if len(messages) == 1 else ValidSearches(messages))
 
     def tick(self, now_ms: int) -> None:
         """Remove expired retained publications, and retry paused replacements and refused handovers."""

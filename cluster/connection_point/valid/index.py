@@ -1,0 +1,262 @@
+"""An inverted index of retained publications, which narrows a search to the candidates that a filter may match.
+
+The index maps terms to sets of publication ids (postings):
+
+    term                          serves
+    the value of an attribute     `==` and `in`, including exact MQTT topics
+    a topic level, by position    `starts_with`, `ends_with`, `contains` and `like` on `topic`, including `+` and `#`
+    the number of topic levels    topic filters such as `+/+`, and publications without a topic
+
+The candidates include every match, and the caller evaluates the filter on each candidate. Postings are therefore keyed
+by the hash of a value, which bounds their memory: a collision only adds a candidate.
+
+`topic` is always indexed. Another attribute is indexed once a filter compares it for equality and no existing index
+narrows that filter. The new index is built in steps, and searches scan the store until it is complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass, field
+from functools import lru_cache
+
+from cluster.language.normal import STRING, Conjunction, Kinds, NormalForm, OneOf, Pattern
+from cluster.language.patterns import split_like
+
+Key = tuple[str, int, int]
+"""(publisher, instance, sequence)."""
+
+TOPIC = "topic"
+LEVELS_MAX = 16
+"""Topics with more levels are not indexed by level, and are candidates for every wildcard."""
+ATTRIBUTES_MAX = 4
+"""The maximum number of indexed attributes besides `topic`."""
+UNUSED_MS = 60_000
+"""An attribute's index may be replaced by another attribute's once no search has used it for this long."""
+FEW = 32
+"""Evaluating a filter on this many candidates is too cheap to justify another attribute index."""
+
+_NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1
+_NONE: Set[Key] = frozenset()
+
+Alternatives = list[Set[Key]]
+"""Postings of which at least one contains each match."""
+
+
+class _Postings(dict[int, Key | set[Key]]):
+    """Publication ids by term. A single id is stored without a set, because most topics and levels are unique."""
+
+    __slots__ = ()
+
+    def add(self, term: int, key: Key) -> None:
+        found = self.setdefault(term, key)
+        if isinstance(found, set):
+            found.add(key)
+        elif found != key:
+            self[term] = {found, key}
+
+    def discard(self, term: int, key: Key) -> None:
+        found = self.get(term)
+        if isinstance(found, set):
+            found.discard(key)
+            if not found:
+                del self[term]
+        elif found == key:
+            del self[term]
+
+    def of(self, term: int) -> Set[Key]:
+        found = self.get(term)
+        return _NONE if found is None else found if isinstance(found, set) else {found}
+
+
+@dataclass(slots=True)
+class AttributeIndex:
+    """The postings for the values of one attribute."""
+
+    name: str
+    used_ms: int = 0
+    postings: _Postings = field(default_factory=_Postings)
+    is_complete: bool = False
+    built_upto: Key | None = None
+    """The last stored publication that the build has added."""
+
+    def add(self, key: Key, attributes: Mapping[str, object]) -> None:
+        value = attributes.get(self.name)
+        if value is not None:
+            self.postings.add(hash(value), key)
+
+
+class ValidIndex:
+    """The inverted index of one connection point's retained publications."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._attributes = {TOPIC: AttributeIndex(TOPIC, is_complete=True)}
+        self._levels = [_Postings() for _ in range(LEVELS_MAX)]
+        self._depths: list[set[Key]] = [set() for _ in range(_DEEP + 1)]
+        self.building: AttributeIndex | None = None
+        """The attribute index to which the store must still add its existing publications."""
+
+    def add(self, key: Key, attributes: Mapping[str, object]) -> None:
+        self._count += 1
+        for index in self._attributes.values():
+            index.add(key, attributes)
+        depth, levels = _levels_of(attributes.get(TOPIC))
+        self._depths[depth].add(key)
+        for postings, level in zip(self._levels, levels, strict=False):
+            postings.add(hash(level), key)
+
+    def remove(self, key: Key, attributes: Mapping[str, object]) -> None:
+        self._count -= 1
+        for index in self._attributes.values():
+            index.postings.discard(hash(attributes.get(index.name)), key)
+        depth, levels = _levels_of(attributes.get(TOPIC))
+        self._depths[depth].discard(key)
+        for postings, level in zip(self._levels, levels, strict=False):
+            postings.discard(hash(level), key)
+
+    def candidates(self, form: NormalForm, now_ms: int) -> list[Set[Key]] | None:
+        """Return sets, smallest first, that each contain every match of the filter; None if a scan is as cheap.
+
+        The sets belong to the index, so the caller must not modify them.
+        """
+        clauses = []
+        for conjunction in form:
+            clause = self._narrowed(conjunction, now_ms)
+            if clause is None:
+                return None
+            if clause[0]:
+                clauses.append(clause)
+        if len(clauses) == 1:
+            return clauses[0]
+        if sum(len(clause[0]) for clause in clauses) > 2 * self._count:
+            return None
+        union: set[Key] = set()
+        for clause in clauses:
+            union |= intersection(clause)
+        return [union]
+
+    def _narrowed(self, conjunction: Conjunction, now_ms: int) -> list[Set[Key]] | None:
+        """Return sets, smallest first, that each contain every match of the conjunction; None if there is none."""
+        tests: list[Alternatives] = []
+        patterns, unindexed = [], []
+        for atom in conjunction:
+            if type(atom) is OneOf and not atom.negated:
+                index = self._attributes.get(atom.attribute)
+                if index is None:
+                    unindexed.append(atom.attribute)
+                elif index.is_complete:
+                    index.used_ms = now_ms
+                    tests.append([index.postings.of(hash(value)) for value in atom.values])
+            elif type(atom) is Pattern and atom.attribute == TOPIC:
+                patterns.append(atom)
+            elif type(atom) is Kinds and atom.attribute == TOPIC and not atom.mask & STRING:
+                tests.append([self._depths[_NO_TOPIC]])
+        if patterns:
+            tests += self._by_levels(patterns)
+        if len(tests) > 1:
+            tests.sort(key=_size)
+        fewest = _size(tests[0]) if tests else self._count
+        if unindexed and fewest > FEW:
+            self._build(unindexed, now_ms)
+        clause = [alternatives[0] for alternatives in tests if len(alternatives) == 1]
+        # A union is a copy, which pays off only for the most selective test.
+        if tests and len(tests[0]) != 1 and 2 * fewest <= self._count:
+            clause.insert(0, set[Key]().union(*tests[0]))
+        return clause or None
+
+    def _by_levels(self, patterns: list[Pattern]) -> Iterator[Alternatives]:
+        """Yield the postings for the topic levels, and for the number of levels, that the patterns require."""
+        shapes = [_shape(one.operator, one.text) for one in patterns if not one.negated]
+        excluded = [_shape(one.operator, one.text) for one in patterns if one.negated]
+        least = max((len(shape.levels) for shape in shapes), default=1)
+        most = min((len(shape.levels) - 1 for shape in excluded if shape.only_counts_levels), default=_DEEP)
+        deep = self._depths[_DEEP] if most >= _DEEP else _NONE
+        yield _occupied([*self._depths[least : min(most, LEVELS_MAX) + 1], deep])
+        for shape in shapes:
+            # Each slash that a `%` matches moves the later levels one position to the right.
+            slack = most - len(shape.levels)
+            for position, level in enumerate(shape.levels):
+                if level is not None:
+                    last = position if position < shape.anchored else position + slack
+                    yield _occupied([*(one.of(hash(level)) for one in self._levels[position : last + 1]), deep])
+
+    def _build(self, names: list[str], now_ms: int) -> None:
+        """Start indexing the first of these attributes, unless a build is running or all indexes are in use."""
+        if self.building is not None:
+            return
+        if len(self._attributes) > ATTRIBUTES_MAX:
+            oldest = min((one for one in self._attributes.values() if one.name != TOPIC), key=lambda one: one.used_ms)
+            if now_ms - oldest.used_ms < UNUSED_MS:
+                return
+            del self._attributes[oldest.name]
+        self.building = self._attributes[names[0]] = AttributeIndex(names[0], now_ms)
+
+    def check(self, publications: Mapping[Key, Mapping[str, object]]) -> None:
+        """Assert that the index holds exactly these publications. This is slow and meant for tests."""
+        fresh = ValidIndex()
+        fresh._attributes = {name: AttributeIndex(name) for name in self._attributes}
+        for key, attributes in publications.items():
+            fresh.add(key, attributes)
+        assert (self._count, self._depths) == (fresh._count, fresh._depths)
+        pairs = list(zip(self._levels, fresh._levels, strict=True))
+        pairs += [
+            (one.postings, fresh._attributes[one.name].postings) for one in self._attributes.values() if one.is_complete
+        ]
+        for own, right in pairs:
+            assert {term: own.of(term) for term in own} == {term: right.of(term) for term in right}
+
+
+@dataclass(frozen=True, slots=True)
+class _Shape:
+    """A string pattern, split at its literal slashes."""
+
+    levels: tuple[str | None, ...]
+    """The text between the slashes, or None where it contains a wildcard."""
+    anchored: int
+    """The number of levels before the first wildcard. Their positions in a matching topic are fixed."""
+    only_counts_levels: bool
+    """Whether the pattern is like `%/%/%`, which matches exactly the topics with at least that many levels."""
+
+
+@lru_cache(maxsize=256)
+def _shape(operator: str, text: str) -> _Shape:
+    pieces = {"starts_with": [text, ""], "ends_with": ["", text], "contains": ["", text, ""]}.get(operator)
+    levels: list[str | None] = [""]
+    for number, piece in enumerate(split_like(text) if pieces is None else pieces):
+        if number:
+            levels[-1] = None
+        for character in piece:
+            if character == "/":
+                levels.append("")
+            elif character is None:
+                levels[-1] = None
+            elif levels[-1] is not None:
+                levels[-1] += character
+    like = text if pieces is None else "%".join(pieces) if text == "/" else ""
+    anchored = levels.index(None) if None in levels else len(levels)
+    return _Shape(tuple(levels), anchored, like == "%/" * (len(levels) - 1) + "%")
+
+
+def intersection(sets: list[Set[Key]]) -> Set[Key]:
+    """Return the intersection of sets that are sorted by size."""
+    common = sets[0]
+    for other in sets[1:]:
+        common = common & other
+    return common
+
+
+def _levels_of(topic: object) -> tuple[int, list[str]]:
+    """Return the position of a topic's posting in `_depths`, and the levels to index."""
+    if type(topic) is not str:
+        return _NO_TOPIC, []
+    levels = topic.split("/", LEVELS_MAX)
+    return len(levels), levels if len(levels) <= LEVELS_MAX else []
+
+
+def _occupied(postings: Iterable[Set[Key]]) -> Alternatives:
+    return [one for one in postings if one] or [_NONE]
+
+
+def _size(alternatives: Alternatives) -> int:
+    return sum(map(len, alternatives))

@@ -1,0 +1,51 @@
+"""Many subscriptions beside many retained messages: all are served without a timer or further traffic."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.connection_point.valid import search
+from cluster.messages import ClientConnected
+from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest
+from tests.unit.mqtt.test_many_devices import Fleet
+
+SERVER = 9
+
+
+def retain(fleet, topics, payload=b"1", **properties):
+    for topic in topics:
+        fleet.send({1: PublishPacket(topic, payload, 0, True, properties=Properties(**properties))})
+    fleet.settle()
+
+
+def subscribe(fleet, topics, expiry_s=0):
+    """Connect the client SERVER, subscribe, and return the retained messages that it receives."""
+    fleet.assembly.feed(fleet.peer, ClientConnected(SERVER, protocol="mqtt"))
+    login = ConnectPacket(version=5, client_id="server", properties=Properties(session_expiry_interval=expiry_s))
+    fleet.send({SERVER: login})
+    fleet.settle()
+    fleet.send({SERVER: SubscribePacket(1, tuple(TopicRequest(topic, 0) for topic in topics))})
+    fleet.settle()
+    return {packet.topic: packet.payload for packet in fleet.got(SERVER)}
+
+
+@pytest.mark.parametrize("expiry_s", [0, 60])
+@pytest.mark.parametrize("count", [17, 33, 200])
+def test_a_live_message_follows_many_new_subscriptions_at_once(count, expiry_s):
+    fleet = Fleet(1)
+    assert subscribe(fleet, [f"house/{number}" for number in range(count)], expiry_s) == {}
+    fleet.send({1: PublishPacket("house/0", b"smoke")})
+    fleet.settle()
+    assert [packet.payload for packet in fleet.got(SERVER)] == [b"smoke"]
+
+
+@pytest.mark.parametrize("expiry_s", [0, 60])
+def test_each_subscription_reads_only_its_own_retained_message(expiry_s, monkeypatch):
+    fleet = Fleet(1)
+    topics = [f"house/{number}/state" for number in range(300)]
+    retain(fleet, topics)
+    read, original = [], search.attributes_of
+    monkeypatch.setattr(search, "attributes_of", lambda payload: read.append(payload) or original(payload))
+    wanted = [*topics[:50], *(topic.replace("state", "+") for topic in topics[50:100])]
+    assert subscribe(fleet, wanted, expiry_s) == dict.fromkeys(topics[:100], b"1")
+    assert len(read) <= 100
