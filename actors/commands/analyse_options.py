@@ -9,6 +9,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 import click
 
 from actors.commands.failures import CommandFailure
+from actors.commands.filter_argument import expand_area_files
 from actors.commands.operations import changes
 
 if TYPE_CHECKING:
@@ -63,7 +64,12 @@ input_options = options(
         show_default=True,
         help="parquet: any Parquet files with the columns of the output.",
     ),
-    click.option("--filter", metavar="FILTER", help="Use only the publications that match this filter."),
+    click.option(
+        "--filter",
+        metavar="FILTER",
+        callback=expand_area_files,
+        help="Use only the publications that match this filter.",
+    ),
     click.option(
         "--memory", default="2g", show_default=True, metavar="SIZE", help="Spark's memory, such as 512m or 4g."
     ),

@@ -9,6 +9,7 @@ import click
 
 from actors.commands.context import context_option, filter_in_context
 from actors.commands.failures import CommandFailure, show_filter_error
+from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import plural
 from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import show_troubles
@@ -22,7 +23,7 @@ from cluster.readings.source import Publication
 
 
 @click.command(short_help="Check a filter, and try it on a file.")
-@click.argument("filter", metavar="FILTER")
+@click.argument("filter", metavar="FILTER", callback=expand_area_files)
 @click.option("--against", type=click.Path(), metavar="PATH", help="Count the matches in a file or folder.")
 @click.option("--format", type=click.Choice(FORMATS), help="The format of PATH. Default: detected from its name.")
 @context_option

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from actors.commands.choosing import chosen_config
+from actors.commands.filter_argument import expand_area_files
 from actors.commands.operations import table
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
@@ -44,7 +45,7 @@ def condition() -> None:
 
 @condition.command(short_help="Define a rule whose results the cluster publishes.")
 @click.argument("name")
-@click.argument("filter")
+@click.argument("filter", callback=expand_area_files)
 @click.option("--of", "sources", multiple=True, metavar="NAME", help="Use this condition's results as the input.")
 @click.option("--replace", is_flag=True, help="Replace a different condition of this name; its state is discarded.")
 @cluster_option

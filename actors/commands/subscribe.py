@@ -14,6 +14,7 @@ import msgspec
 from actors.commands.connecting import connected
 from actors.commands.context import check_names, context_option, filter_in_any_context, follow_context
 from actors.commands.failures import CommandFailure, Interrupted, show_filter_error
+from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import ClientOptions, client_options
 from actors.commands.running import run
 from cluster.errors import FilterError, KittiwakeError, PolicyError
@@ -35,7 +36,7 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
 
 
 @click.command(short_help="Print matching readings as JSON lines.")
-@click.argument("filters", metavar="[FILTER...]", nargs=-1)
+@click.argument("filters", metavar="[FILTER...]", nargs=-1, callback=expand_area_files)
 @client_options
 @click.option(
     "--policy",

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from actors.commands.choosing import chosen_config, running_in
 from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure
+from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.commands.user_change import Edit, change, open_connections, read_text, users_of
@@ -257,7 +258,7 @@ def role(name: str, role: str, config_path: str | None) -> None:
 @click.argument("name")
 @click.option("--publish", metavar="JSON", help="May the user publish this reading?")
 @click.option("--receive", metavar="JSON", help="May the user receive this reading?")
-@click.option("--filter", metavar="FILTER", help="What does the user get for this filter?")
+@click.option("--filter", metavar="FILTER", callback=expand_area_files, help="What does the user get for this filter?")
 @click.option("--client-id", metavar="ID", default="", help="The MQTT client id, for a role that uses {client}.")
 @cluster_option
 @click.pass_context

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import re
 
+from msgspec.structs import replace
+
 from cluster.duration import UNITS
 from cluster.errors import FilterError
 from cluster.language.context import CONTEXT_NAME
 from cluster.language.lexer import SYNONYMS, Token, tokens_of
-from cluster.language.limits import FilterLimits
+from cluster.language.limits import FilterLimits, counted_bytes
 
 SECOND = 1_000_000
 """One second in microseconds. Rules use integer microseconds so that times compare exactly."""
@@ -42,8 +44,9 @@ def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
     Raises:
         FilterError: The text exceeds the size limit.
     """
-    if len(text.encode(errors="surrogatepass")) > limits.text_bytes:
+    if counted_bytes(text, limits) > limits.text_bytes:
         raise FilterError(f"a text of more than {limits.text_bytes} bytes", limit=limits.text_bytes)
+    limits = replace(limits, text_bytes=4 * len(text))  # the size is checked, and an area may exceed the limit
     tokens: list[Token] = []
     for found in _TOKEN.finditer(text.rstrip(" \t\r\n")):
         group = found.lastindex

@@ -9,6 +9,7 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.folding.query import Query
 from cluster.folding.query_parser import parse_query
+from cluster.language.filter import json_bytes_max
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.text import THEN, filter_and_rule
 
@@ -51,7 +52,7 @@ def is_shared(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> bool:
 
 
 def _read_json(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
-    if len(text) > limits.text_bytes:
+    if len(text) > json_bytes_max(text, limits):
         return text, None
     try:
         document: Any = msgspec.json.decode(text)

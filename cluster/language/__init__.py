@@ -14,6 +14,8 @@
     evaluate        the reference evaluator, with three-valued logic
     patterns        the string operators
     geo             distances and bounding boxes
+    polygon         point-in-polygon tests
+    polygon_input   reads and validates GeoJSON, WKT and lists of corners
     explain         explains why a filter does or does not match
     alike           detects look-alike strings
     fitting         checks a filter against observed attribute names and types

@@ -178,6 +178,15 @@ class Attributes:
         names = _name_of(latitude), _name_of(longitude)
         return Expression(tree.within(*names, south, west, north, east))
 
+    def within_polygon(self, latitude: Attribute | str, longitude: Attribute | str, area: object) -> Expression:
+        """Match locations inside an area or on its boundary.
+
+        Args:
+            area: A list of (latitude, longitude) corners; GeoJSON as a dict or as text; WKT; or an object
+                with `__geo_interface__`, such as a Shapely polygon.
+        """
+        return Expression(tree.within_polygon(_name_of(latitude), _name_of(longitude), area))
+
     def near(
         self,
         latitude: Attribute | str,

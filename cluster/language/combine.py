@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from cluster.language.holds import kinds_of, value_holds
 from cluster.language.normal import (
     ANY_KIND,
@@ -17,9 +19,9 @@ from cluster.language.normal import (
     NUMBER,
     STRING,
     AnyAtom,
+    GeoAtom,
     Interval,
     Kinds,
-    Near,
     OneOf,
     Pattern,
     StringInterval,
@@ -35,7 +37,7 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
     """Simplify ANDed tests (atoms) on one attribute to a minimal equivalent. Return None if they contradict.
 
     The result has at most one Kinds, Interval, StringInterval, OneOf and negated OneOf, in that order. Patterns follow,
-    and then the Near atoms that use this attribute as their latitude.
+    and then the circles and polygons that use this attribute as their latitude.
     """
     mask = ANY_KIND
     interval: Interval | None = None
@@ -43,7 +45,7 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
     allowed: list[OneOf] = []
     excluded: list[_Value] = []
     patterns: dict[Pattern, None] = {}
-    nears: dict[Near, None] = {}
+    shapes: dict[GeoAtom, None] = {}
     for atom in atoms:
         if isinstance(atom, Interval):
             mask &= NUMBER
@@ -64,8 +66,8 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
             patterns[atom] = None
         else:
             mask &= NUMBER
-            nears[atom] = None
-    if any(Near(*_near_fields(near), negated=not near.negated) in nears for near in nears):
+            shapes[atom] = None
+    if any(replace(one, negated=not one.negated) in shapes for one in shapes):
         return None
     if mask == 0 or _contradict(patterns):
         return None
@@ -81,7 +83,7 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
             and kinds_of((value,)) & mask
             and all(value_holds(atom, value) for atom in others)
         )
-        return (OneOf(attribute, values), *nears) if values else None
+        return (OneOf(attribute, values), *shapes) if values else None
     for bounds in (interval, strings):
         if bounds is not None and bounds.low is not None and bounds.high is not None:
             point = _point(bounds)
@@ -104,10 +106,10 @@ def combine(attribute: str, atoms: Atoms) -> Atoms | None:
             if mask == 0:
                 return None
         elif mask == BOOL:
-            return (OneOf(attribute, (False,)), *nears)
+            return (OneOf(attribute, (False,)), *shapes)
     elif mask == BOOL and kept:
-        return (OneOf(attribute, (True,)), *nears)
-    return _written(attribute, mask, interval, strings, kept, tuple(patterns), tuple(nears))
+        return (OneOf(attribute, (True,)), *shapes)
+    return _written(attribute, mask, interval, strings, kept, tuple(patterns), tuple(shapes))
 
 
 def member(attribute: str, values: tuple[_Value, ...], *, negated: bool) -> OneOf:
@@ -121,7 +123,7 @@ def _written(
     strings: StringInterval | None,
     excluded: tuple[_Value, ...],
     patterns: tuple[Pattern, ...],
-    nears: tuple[Near, ...],
+    shapes: tuple[GeoAtom, ...],
 ) -> Atoms:
     """Convert an attribute's merged constraints back to tests (atoms), adding a type test only if none implies it."""
     atoms: list[AnyAtom] = []
@@ -134,9 +136,9 @@ def _written(
     if patterns:
         ordered: list[Pattern] = sorted(patterns, key=_pattern_order)
         atoms.extend(ordered)
-    if not atoms and not nears and mask != ANY_KIND:
+    if not atoms and not shapes and mask != ANY_KIND:
         atoms.append(Kinds(attribute, mask))
-    return (*atoms, *nears)
+    return (*atoms, *shapes)
 
 
 def _intersection(one: _AnyInterval, other: _AnyInterval) -> _AnyInterval:
@@ -188,10 +190,6 @@ def _distinct(values: object) -> tuple[_Value, ...]:
 def _identity(value: _Value) -> tuple[int, _Value]:
     """Return a sort key that distinguishes True from 1, which Python considers equal."""
     return _RANK[type(value)], value
-
-
-def _near_fields(near: Near) -> tuple[str, str, float, float, float]:
-    return near.latitude, near.longitude, near.centre_latitude, near.centre_longitude, near.metres
 
 
 def _pattern_order(pattern: Pattern) -> tuple[str, str, bool]:

@@ -32,6 +32,7 @@ from cluster.language.tree import (
     StringMatch,
     Tree,
     WithinBox,
+    WithinPolygon,
 )
 
 Context = Mapping[str, Scalar]
@@ -52,6 +53,7 @@ _CHECKED: dict[type, Callable[..., Predicate]] = {
     StringMatch: tree.string_match,
     WithinBox: tree.within,
     NearPoint: tree.near,
+    WithinPolygon: tree.within_polygon,
 }
 
 

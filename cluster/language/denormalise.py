@@ -18,6 +18,7 @@ from cluster.language.tree import (
     Range,
     StringMatch,
     Tree,
+    WithinPolygon,
 )
 
 _TESTS = (
@@ -69,6 +70,8 @@ def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
         tree = Membership(atom.attribute, atom.values)
     elif isinstance(atom, normal.Pattern):
         tree = StringMatch(atom.attribute, atom.operator, atom.text)
+    elif isinstance(atom, normal.InPolygon):
+        tree = WithinPolygon(atom.latitude, atom.longitude, atom.area)
     else:
         tree = NearPoint(atom.latitude, atom.longitude, atom.centre_latitude, atom.centre_longitude, atom.metres)
     return Not(tree) if atom.negated else tree

@@ -11,7 +11,18 @@ import msgspec
 
 from cluster.errors import CodecError, FilterError
 from cluster.language import patterns
-from cluster.language.normal import ANY_KIND, Interval, Kinds, Near, NormalForm, OneOf, Pattern, StringInterval
+from cluster.language.normal import (
+    ANY_KIND,
+    InPolygon,
+    Interval,
+    Kinds,
+    Near,
+    NormalForm,
+    OneOf,
+    Pattern,
+    StringInterval,
+)
+from cluster.language.polygon import area_of
 
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(NormalForm)
@@ -67,6 +78,8 @@ def _check(form: NormalForm) -> None:
                     patterns.split_like(atom.text)
             elif isinstance(atom, Near):
                 numbers = (atom.centre_latitude, atom.centre_longitude, atom.metres)
+            elif isinstance(atom, InPolygon):
+                area_of(atom.area)
             for number in numbers:
                 if isinstance(number, float) and not math.isfinite(number):
                     raise ValueError("a number that isn't finite")

@@ -14,9 +14,11 @@ from collections.abc import Mapping
 from cluster.language import geo
 from cluster.language.normal import ABSENT, BOOL, NULL, NUMBER, STRING
 from cluster.language.patterns import string_test
+from cluster.language.polygon import area_of
 from cluster.language.tree import (
     And,
     Comparison,
+    GeoPredicate,
     IsNotTrue,
     KindTest,
     Membership,
@@ -26,6 +28,7 @@ from cluster.language.tree import (
     StringMatch,
     Tree,
     WithinBox,
+    WithinPolygon,
 )
 
 _NOTHING = object()  # sentinel for an absent attribute
@@ -76,6 +79,13 @@ def evaluate(tree: Tree, attributes: Mapping[str, object]) -> bool | None:
         return None
     assert isinstance(latitude, int | float)
     assert isinstance(longitude, int | float)
+    return is_inside(tree, latitude, longitude)
+
+
+def is_inside(tree: GeoPredicate, latitude: float, longitude: float) -> bool:
+    """Return whether a position is in the predicate's box, polygon or circle."""
+    if isinstance(tree, WithinPolygon):
+        return area_of(tree.area).covers(latitude, longitude)
     if isinstance(tree, WithinBox):
         return geo.is_within(latitude, longitude, tree.south, tree.west, tree.north, tree.east)
     return geo.is_near(latitude, longitude, tree.centre_latitude, tree.centre_longitude, tree.metres)

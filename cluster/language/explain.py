@@ -23,6 +23,7 @@ from cluster.language.tree import (
     EVERYTHING,
     And,
     Comparison,
+    GeoPredicate,
     IsNotTrue,
     KindTest,
     Membership,
@@ -34,7 +35,6 @@ from cluster.language.tree import (
     Scalar,
     StringMatch,
     Tree,
-    WithinBox,
     is_joined,
 )
 
@@ -193,7 +193,7 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
     if isinstance(node, KindTest):
         is_kind = evaluate(node, attributes) is True
         return Finding("is_kind" if is_kind else "is_other_kind", _held(node.attribute, attributes))
-    if isinstance(node, WithinBox | NearPoint):
+    if isinstance(node, GeoPredicate):
         return _place_finding(node, attributes)
     expected: tuple[Scalar, ...]
     if isinstance(node, Comparison):
@@ -254,7 +254,7 @@ def _beside(code: str, bound: Scalar, value: Scalar, found: str) -> Finding:
     return Finding(code, f"{found}: {off_by:.6g} {code} {literal_text(bound)}", off_by)
 
 
-def _place_finding(node: WithinBox | NearPoint, attributes: Mapping[str, object]) -> Finding:
+def _place_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Finding:
     for name in (node.latitude, node.longitude):
         unknown = _unknown(name, attributes, [normal.NUMBER])
         if unknown is not None:
@@ -265,7 +265,7 @@ def _place_finding(node: WithinBox | NearPoint, attributes: Mapping[str, object]
     if not geo.is_place(latitude, longitude):
         return Finding("no_place", f"{place} is not a valid latitude and longitude")
     holds = evaluate(node, attributes) is True
-    if isinstance(node, WithinBox):
+    if not isinstance(node, NearPoint):
         return Finding("inside" if holds else "outside", f"{place} is {'inside' if holds else 'outside'}")
     metres = geo.metres_between(latitude, longitude, node.centre_latitude, node.centre_longitude)
     if holds:

@@ -12,7 +12,7 @@ from cluster.language.builder import Attribute, Expression
 from cluster.language.evaluate import evaluate
 from cluster.language.explain import Explanation, explain
 from cluster.language.json_form import json_of, tree_of_json
-from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
+from cluster.language.limits import AREAS_BYTES, DEFAULT_LIMITS, FilterLimits, counted_bytes
 from cluster.language.normal import NormalForm
 from cluster.language.normalise import normal_form
 from cluster.language.printer import normal_form_text, text_of
@@ -143,13 +143,18 @@ def read_filter(spelling: str, limits: FilterLimits) -> Filter:
     if not spelling.startswith("{"):
         return parse(spelling, limits)
     size = len(spelling.encode())
-    if size > limits.text_bytes:
+    if size > json_bytes_max(spelling, limits):
         raise FilterError(f"a filter of {size} bytes, the limit is {limits.text_bytes}", limit=limits.text_bytes)
     try:
         document = msgspec.json.decode(spelling)
     except (msgspec.DecodeError, RecursionError) as error:
         raise FilterError(f"not JSON: {error}") from error
     return Filter.from_json(document, limits)
+
+
+def json_bytes_max(spelling: str, limits: FilterLimits) -> int:
+    """Return the size limit for a filter's JSON text. The canonical text is checked exactly after decoding."""
+    return limits.text_bytes + (AREAS_BYTES if '"area"' in spelling else 0)
 
 
 FilterLike = str | Mapping[str, Any] | Filter | Expression
@@ -174,7 +179,7 @@ def as_filter(spelling: object, limits: FilterLimits = DEFAULT_LIMITS) -> Filter
 def _canonical(tree: Tree, limits: FilterLimits) -> str:
     """Return the canonical text and check its size, because clients send that text to the broker."""
     text = text_of(tree)
-    size = len(text.encode())
+    size = counted_bytes(text, limits)
     if size > limits.text_bytes:
         raise FilterError(
             f"the canonical text has {size} bytes, more than {limits.text_bytes}", limit=limits.text_bytes

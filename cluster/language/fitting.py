@@ -36,9 +36,9 @@ from cluster.language.normal import (
     NUMBER,
     STRING,
     AnyAtom,
+    GeoAtom,
     Interval,
     Kinds,
-    Near,
     NormalForm,
     OneOf,
 )
@@ -195,11 +195,11 @@ def _mask(atom: AnyAtom) -> int:
         return atom.mask
     if isinstance(atom, OneOf):
         return kinds_of(atom.values)
-    return NUMBER if isinstance(atom, Interval | Near) else STRING
+    return NUMBER if isinstance(atom, Interval | GeoAtom) else STRING
 
 
 def _names(atom: AnyAtom) -> tuple[str, ...]:
-    return (atom.latitude, atom.longitude) if isinstance(atom, Near) else (atom.attribute,)
+    return (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
 
 
 def name_like(name: str, names: Iterable[str]) -> str:

@@ -1,12 +1,13 @@
 """Evaluates a filter's normal form exactly, with two-valued logic.
 
 The matching index uses this where its own columns are not precise enough: integers beyond 2**53, LIKE patterns and
-circles. It shares only the string operators and geometry with `evaluate.py`, so tests can check one against the other.
+polygons. It shares only the string operators and geometry with `evaluate.py`, so tests can check one against the other.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from cluster.language import geo
 from cluster.language.normal import (
@@ -17,6 +18,8 @@ from cluster.language.normal import (
     STRING,
     AnyAtom,
     Conjunction,
+    GeoAtom,
+    InPolygon,
     Interval,
     Kinds,
     Near,
@@ -26,6 +29,7 @@ from cluster.language.normal import (
     StringInterval,
 )
 from cluster.language.patterns import string_test
+from cluster.language.polygon import area_of
 
 _ABSENT = object()
 _KIND_OF_TYPE: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: STRING, type(None): NULL}
@@ -41,9 +45,9 @@ def conjunction_holds(conjunction: Conjunction, attributes: Mapping[str, object]
 
 
 def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
-    if type(atom) is Near:
-        return _near(atom, attributes)
-    assert not isinstance(atom, Near)
+    if type(atom) is Near or type(atom) is InPolygon:
+        return _position_holds(atom, attributes)
+    assert not isinstance(atom, GeoAtom)
     return value_holds(atom, attributes.get(atom.attribute, _ABSENT))
 
 
@@ -86,15 +90,12 @@ def _is_member(value: object, kind: int, atom: OneOf) -> bool:
     return atom.negated and same_kind
 
 
-def _near(atom: Near, attributes: Mapping[str, object]) -> bool:
-    latitude, longitude = attributes.get(atom.latitude), attributes.get(atom.longitude)
+def _position_holds(atom: GeoAtom, attributes: Mapping[str, Any]) -> bool:
+    latitude: Any = attributes.get(atom.latitude)
+    longitude: Any = attributes.get(atom.longitude)
     if _KIND_OF_TYPE.get(type(latitude)) != NUMBER or _KIND_OF_TYPE.get(type(longitude)) != NUMBER:
         return False
-    inside = geo.is_near(
-        latitude,  # type: ignore[arg-type]
-        longitude,  # type: ignore[arg-type]
-        atom.centre_latitude,
-        atom.centre_longitude,
-        atom.metres,
-    )
+    if isinstance(atom, InPolygon):
+        return area_of(atom.area).covers(latitude, longitude) is not atom.negated
+    inside = geo.is_near(latitude, longitude, atom.centre_latitude, atom.centre_longitude, atom.metres)
     return inside is not atom.negated

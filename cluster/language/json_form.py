@@ -5,6 +5,7 @@
     {"op": "in", "attribute": "gas", "values": ["no2", "o3"]}
     {"op": "exists", "attribute": "t"}                    also missing is_null is_number is_string is_bool
     {"op": "within", "latitude": "lat", "longitude": "lon", "south": 40, "west": -4, "north": 41, "east": -3}
+    {"op": "within", "latitude": "lat", "longitude": "lon", "area": {"type": "Polygon", ..}}    GeoJSON, or WKT
     {"op": "near", "latitude": "lat", "longitude": "lon", "centre_latitude": 40.4, "centre_longitude": -3.7,
      "metres": 500}
     {"op": "true"}                                        every publication
@@ -35,6 +36,7 @@ from cluster.language.tree import (
     StringMatch,
     Tree,
     WithinBox,
+    WithinPolygon,
 )
 
 _KIND_OPERATORS = {
@@ -47,6 +49,7 @@ _KIND_OPERATORS = {
 }
 _OPERATOR_OF_KIND = {kind: operator for operator, kind in _KIND_OPERATORS.items()}
 _BOX = ("latitude", "longitude", "south", "west", "north", "east")
+_POLYGON = ("latitude", "longitude", "area")
 _CIRCLE = ("latitude", "longitude", "centre_latitude", "centre_longitude", "metres")
 
 
@@ -71,6 +74,8 @@ def json_of(node: Tree) -> dict[str, Any]:
         return {"op": _OPERATOR_OF_KIND[node.kind], "attribute": node.attribute}
     if isinstance(node, WithinBox):
         return {"op": "within", **{key: getattr(node, key) for key in _BOX}}
+    if isinstance(node, WithinPolygon):
+        return {"op": "within", **{key: getattr(node, key) for key in _POLYGON}}
     assert isinstance(node, NearPoint), node
     return {"op": "near", **{key: getattr(node, key) for key in _CIRCLE}}
 
@@ -136,7 +141,7 @@ def _predicate(operator: object, found: Mapping[str, object], path: str) -> Tree
         return tree.member_of(attribute, values)
     makers: dict[str, tuple[Callable[..., Tree], tuple[str, ...]]] = {
         "between": (tree.between, ("attribute", "low", "high")),
-        "within": (tree.within, _BOX),
+        "within": (tree.within_polygon, _POLYGON) if "area" in found else (tree.within, _BOX),
         "near": (tree.near, _CIRCLE),
     }
     if operator not in makers:

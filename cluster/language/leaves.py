@@ -17,6 +17,8 @@ from cluster.language.normal import (
     NUMBER,
     STRING,
     AnyAtom,
+    GeoAtom,
+    InPolygon,
     Interval,
     Kinds,
     Near,
@@ -25,8 +27,10 @@ from cluster.language.normal import (
     StringInterval,
 )
 from cluster.language.patterns import simplify_like
+from cluster.language.polygon import area_of
 from cluster.language.tree import (
     Comparison,
+    GeoPredicate,
     KindTest,
     Membership,
     NearPoint,
@@ -34,6 +38,7 @@ from cluster.language.tree import (
     Range,
     StringMatch,
     WithinBox,
+    WithinPolygon,
 )
 
 Draft = dict[str, Atoms]
@@ -62,7 +67,10 @@ def where_true(node: Predicate) -> list[Draft]:
     if isinstance(node, KindTest):
         return _single(Kinds(node.attribute, _MASKS[node.kind]))
     if isinstance(node, WithinBox):
-        return _inside_box(node)
+        return _drafts(*_inside_box(node))
+    if isinstance(node, WithinPolygon):
+        box = WithinBox(node.latitude, node.longitude, *area_of(node.area).bounds())
+        return _drafts(*([InPolygon(node.latitude, node.longitude, node.area), *atoms] for atoms in _inside_box(box)))
     return _inside_circle(node)
 
 
@@ -82,6 +90,8 @@ def where_false(node: Predicate) -> list[Draft]:
         return _single(Kinds(node.attribute, ANY_KIND & ~_MASKS[node.kind]))
     if isinstance(node, WithinBox):
         return _outside_box(node)
+    if isinstance(node, WithinPolygon):
+        return _drafts([InPolygon(node.latitude, node.longitude, node.area, negated=True)])
     return _drafts([_near(node, negated=True)])
 
 
@@ -89,7 +99,7 @@ def where_unknown(node: Predicate) -> list[Draft]:
     """Return the disjunctive normal form of "the predicate is unknown"."""
     if isinstance(node, KindTest):
         return []
-    if isinstance(node, WithinBox | NearPoint):
+    if isinstance(node, GeoPredicate):
         names = dict.fromkeys((node.latitude, node.longitude))
         return [{name: (Kinds(name, ANY_KIND & ~NUMBER),)} for name in names]
     if isinstance(node, Comparison):
@@ -113,7 +123,7 @@ def _drafts(*conjunctions: list[AnyAtom]) -> list[Draft]:
     for atoms in conjunctions:
         by_attribute: Draft = {}
         for atom in atoms:
-            name = atom.latitude if isinstance(atom, Near) else atom.attribute
+            name = atom.latitude if isinstance(atom, GeoAtom) else atom.attribute
             by_attribute[name] = (*by_attribute.get(name, ()), atom)
         combined = {name: combine(name, several) for name, several in by_attribute.items()}
         if None not in combined.values():
@@ -173,13 +183,13 @@ def _span(attribute: str, low: float, high: float) -> Interval | OneOf:
     return atom
 
 
-def _inside_box(node: WithinBox) -> list[Draft]:
+def _inside_box(node: WithinBox) -> list[list[AnyAtom]]:
     ranges = geo.longitude_ranges(node.west, node.east)
     latitudes = _span(node.latitude, node.south, node.north)
     conjunctions: list[list[AnyAtom]] = [[latitudes, _span(node.longitude, *each)] for each in ranges]
     if ranges != ((-180, 180),):
         conjunctions.extend([OneOf(node.latitude, (pole,)), _span(node.longitude, -180, 180)] for pole in _poles(node))
-    return _drafts(*conjunctions)
+    return conjunctions
 
 
 def _outside_box(node: WithinBox) -> list[Draft]:

@@ -15,7 +15,7 @@ import re
 
 from cluster.errors import FilterError
 from cluster.language.context import CONTEXT_NAME
-from cluster.language.limits import FilterLimits
+from cluster.language.limits import FilterLimits, counted_bytes
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 
 Token = tuple[str, Scalar, int]
@@ -57,6 +57,7 @@ _HINTS = {
     "|": "write or",
     "!": "write not, or != for unequal",
     "~": "write not",
+    "@": "only the kittiwake command reads an area from @FILE; here, write its GeoJSON or WKT in quotes",
     "$": "a name follows it at once, as in $limit",
     "{": "pass the JSON form as an object, not as text",
 }
@@ -116,7 +117,7 @@ def _check_size(text: str, limits: FilterLimits) -> None:
     except UnicodeEncodeError as error:
         raise FilterError("a lone surrogate is not a character", position=error.start) from None
     size, fits = len(encoded), len(encoded[: limits.text_bytes].decode(errors="ignore"))
-    if size > limits.text_bytes:
+    if counted_bytes(text, limits) > limits.text_bytes:
         raise FilterError(
             f"the text has {size} bytes, more than {limits.text_bytes}",
             position=fits,

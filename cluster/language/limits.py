@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
+
+VERTICES_MAX = 3_000
+"""Maximum number of vertices in the area of one `within` predicate."""
+AREAS_BYTES = 128 << 10
+"""Up to this many bytes of a filter's areas do not count against `FilterLimits.text_bytes`."""
+
+_STRING = r""" "(?:[^"\\]++|\\.)*+" | '[^']*+(?:''[^']*+)*+' """
+_NAME = r"(?:[\w.]++|`[^`]*+(?:``[^`]*+)*+`)"
+_AREA_OR_QUOTED = re.compile(
+    rf"""\bwithin \s*+ \( \s*+ {_NAME} \s*+ , \s*+ {_NAME} \s*+ , \s*+ ({_STRING}) | {_STRING} | `[^`]*+` | ["'`].*""",
+    re.VERBOSE | re.DOTALL | re.IGNORECASE,
+)
 
 
 class FilterLimits(msgspec.Struct, frozen=True):
@@ -15,7 +29,7 @@ class FilterLimits(msgspec.Struct, frozen=True):
     In text, redundant parentheses count too. The JSON and Python forms are measured by their canonical text.
     """
     text_bytes: int = 8192
-    """Maximum UTF-8 size of both the given text and the canonical text."""
+    """Maximum UTF-8 size of both the given text and the canonical text, without the areas of polygons."""
     list_values: int = 256
     """Maximum number of values in one `in` list."""
     conjunctions: int = 1024
@@ -29,3 +43,11 @@ class FilterLimits(msgspec.Struct, frozen=True):
 DEFAULT_LIMITS = FilterLimits()
 WIDEST_LIMITS = FilterLimits(1 << 30, 64, 1 << 30, 1 << 30, 1 << 30, 1 << 30, 1 << 30)
 """Limits for re-parsing a filter that was accepted earlier, possibly under a different configuration."""
+
+
+def counted_bytes(text: str, limits: FilterLimits) -> int:
+    """Return the size of a filter's or rule's text that `limits.text_bytes` applies to."""
+    size = len(text.encode(errors="surrogatepass"))
+    if limits.text_bytes < size <= limits.text_bytes + AREAS_BYTES:
+        size -= sum(map(len, _AREA_OR_QUOTED.findall(text)))
+    return size

@@ -21,7 +21,7 @@ ANY_KIND = 31
 
 
 class Atom(msgspec.Struct, frozen=True, array_like=True, tag_field="atom"):
-    """The smallest unit of an expanded filter: a true-or-false test of one attribute (two for `Near`)."""
+    """The smallest unit of an expanded filter: a true-or-false test of one attribute (two for a position)."""
 
 
 class Kinds(Atom, frozen=True, array_like=True, tag="k"):
@@ -89,7 +89,20 @@ class Near(Atom, frozen=True, array_like=True, tag="n"):
     negated: bool = False
 
 
-AnyAtom = Kinds | Interval | StringInterval | OneOf | Pattern | Near
+class InPolygon(Atom, frozen=True, array_like=True, tag="g"):
+    """Holds if both attributes are numbers and the point is in the area (outside, if `negated`), given as WKT.
+
+    Like Near, a non-negated InPolygon always comes with bounding-box intervals.
+    """
+
+    latitude: str
+    longitude: str
+    area: str
+    negated: bool = False
+
+
+GeoAtom = Near | InPolygon
+AnyAtom = Kinds | Interval | StringInterval | OneOf | Pattern | GeoAtom
 Conjunction = tuple[AnyAtom, ...]
 NormalForm = tuple[Conjunction, ...]
 """A disjunction of one or more conjunctions. An empty conjunction always holds.
@@ -111,6 +124,6 @@ def conjunctions_naming(form: NormalForm, attribute: str) -> NormalForm:
 
 
 def _needs(atom: AnyAtom, attribute: str) -> bool:
-    if isinstance(atom, Near):
+    if isinstance(atom, GeoAtom):
         return attribute in (atom.latitude, atom.longitude)
     return atom.attribute == attribute and not (isinstance(atom, Kinds) and atom.mask & ABSENT)

@@ -23,7 +23,7 @@ from cluster.language.combine import combine
 from cluster.language.encoding import encode_normal
 from cluster.language.leaves import Draft, where_false, where_true, where_unknown
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import Conjunction, NormalForm, OneOf
+from cluster.language.normal import Conjunction, InPolygon, NormalForm, OneOf
 from cluster.language.tree import And, IsNotTrue, Not, Or, Tree
 
 _TRUE, _FALSE, _NOT_TRUE, _NOT_FALSE = range(4)
@@ -59,7 +59,10 @@ def normal_form(tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> NormalForm
     if not all(form):
         return ((),)  # an empty conjunction is always true, so the others are redundant
     form = _distinct(form)
-    size = len(encode_normal(form))
+    # Each conjunction repeats its areas, so count those before building an encoding that may be huge.
+    size = sum(len(atom.area) for atoms in form for atom in atoms if type(atom) is InPolygon)
+    if size <= limits.normal_bytes:
+        size = len(encode_normal(form))
     if size > limits.normal_bytes:
         raise FilterError(
             f"the normal form has {size} bytes, more than {limits.normal_bytes}", limit=limits.normal_bytes

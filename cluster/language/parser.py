@@ -10,7 +10,9 @@
                 | "is" ["not"] ("null" | "number" | "string" | "bool")
     builtin     = ("exists" | "missing") ( name | "(" name ")" )
                 | "within" "(" name "," name "," number "," number "," number "," number ")"
+                | "within" "(" name "," name "," ( string | corner { "," corner } ) ")"
                 | "near" "(" name "," name "," number "," number "," number ")"
+    corner      = "(" number "," number ")"
 
 Subclasses define `predicate` and `literal`: `text.py` for filters, `folding/expression_parser.py` for rules.
 
@@ -204,6 +206,8 @@ class Parser(Generic[Node]):
         kind, _, position = self.tokens[self.at]
         self._count_predicate(position)
         self.at += 1
+        if kind == "within" and self._has_area():
+            return predicate_at(position, tree.WithinPolygon, *self._area_arguments())
         if kind == "within":
             return predicate_at(position, tree.WithinBox, *self._geo_arguments(kind, 4))
         if kind == "near":
@@ -214,12 +218,43 @@ class Parser(Generic[Node]):
             self.expect(")")
         return tree.KindTest(attribute, kind)
 
+    def _has_area(self) -> bool:
+        """Return whether the arguments of `within` that follow describe a polygon rather than a box."""
+        third = self.tokens[self.at + 5 : self.at + 7]
+        if len(third) < 2:
+            return False
+        (kind, value, _), (following, _, _) = third
+        return kind == "(" or (following == ")" and kind in ("literal", "context") and isinstance(value, str))
+
+    def _area_arguments(self) -> list[Any]:
+        arguments = self._position_names()
+        self.expect(",")
+        if self.tokens[self.at][0] == "(":
+            arguments.append([self._corner()])
+            while self.accept(","):
+                arguments[-1].append(self._corner())
+        else:
+            arguments.append(self._argument())
+        self.expect(")")
+        return arguments
+
+    def _corner(self) -> tuple[Scalar | ContextName, ...]:
+        position = self.position
+        corner = self._list(self._argument)
+        if len(corner) != 2 or any(type(one) not in (int, float) for one in corner):
+            raise FilterError("a corner is two numbers: (latitude, longitude)", position=position)
+        return corner
+
+    def _position_names(self) -> list[Any]:
+        """Parse `(latitude, longitude`, the start of a geo predicate's arguments."""
+        self.expect("(")
+        latitude = self.name()
+        self.expect(",")
+        return [latitude, self.name()]
+
     def _geo_arguments(self, function: str, numbers: int) -> list[Any]:
         """Parse `(latitude, longitude, ...)`: two attribute names followed by `numbers` numbers."""
-        self.expect("(")
-        arguments: list[Scalar | ContextName] = [self.name()]
-        self.expect(",")
-        arguments.append(self.name())
+        arguments = self._position_names()
         for _ in range(numbers):
             self.expect(",")
             position = self.tokens[self.at][2]

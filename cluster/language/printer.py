@@ -25,10 +25,12 @@ from cluster.language.tree import (
     StringMatch,
     Tree,
     WithinBox,
+    WithinPolygon,
     is_joined,
     takes_not,
 )
 
+_AREA_SHOWN = 80
 _KIND_WORDS = (
     (normal.ABSENT, "absent"),
     (normal.NULL, "null"),
@@ -94,14 +96,16 @@ def _predicate(node: Tree, negation: str) -> str:
         if node.kind in ("exists", "missing"):
             return f"{node.kind} {name_text(node.attribute)}"
         return f"{name_text(node.attribute)} is {negation}{node.kind}"
-    numbers: tuple[float, ...]
+    arguments: tuple[Scalar, ...]
     if isinstance(node, WithinBox):
-        word, numbers = "within", (node.south, node.west, node.north, node.east)
+        word, arguments = "within", (node.south, node.west, node.north, node.east)
+    elif isinstance(node, WithinPolygon):
+        word, arguments = "within", (node.area,)
     else:
         assert isinstance(node, NearPoint), node
-        word, numbers = "near", (node.centre_latitude, node.centre_longitude, node.metres)
+        word, arguments = "near", (node.centre_latitude, node.centre_longitude, node.metres)
     names = f"{name_text(node.latitude)}, {name_text(node.longitude)}"
-    return f"{word}({names}, {', '.join(map(literal_text, numbers))})"
+    return f"{word}({names}, {', '.join(map(literal_text, arguments))})"
 
 
 def _atom_text(atom: normal.AnyAtom) -> str:
@@ -109,6 +113,10 @@ def _atom_text(atom: normal.AnyAtom) -> str:
         word = "not near" if atom.negated else "near"
         place = f"{atom.centre_latitude!r}, {atom.centre_longitude!r}, {atom.metres!r}"
         return f"{word}({name_text(atom.latitude)}, {name_text(atom.longitude)}, {place})"
+    if isinstance(atom, normal.InPolygon):
+        word = "not within" if atom.negated else "within"
+        area = atom.area if len(atom.area) <= _AREA_SHOWN else atom.area[:_AREA_SHOWN] + "..."
+        return f"{word}({name_text(atom.latitude)}, {name_text(atom.longitude)}, {area})"
     name = name_text(atom.attribute)
     negation = "not " if isinstance(atom, normal.OneOf | normal.Pattern) and atom.negated else ""
     if isinstance(atom, normal.Kinds):

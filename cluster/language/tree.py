@@ -17,6 +17,7 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.language import patterns
 from cluster.language.limits import FilterLimits
+from cluster.language.polygon_input import canonical_area
 
 Scalar = bool | int | float | str
 
@@ -86,6 +87,14 @@ class NearPoint(msgspec.Struct, frozen=True):
     metres: int | float
 
 
+class WithinPolygon(msgspec.Struct, frozen=True):
+    """`within(latitude, longitude, area)`; the area is canonical WKT (`polygon.py`)."""
+
+    latitude: str
+    longitude: str
+    area: str
+
+
 class Not(msgspec.Struct, frozen=True):
     """Three-valued NOT: the negation of unknown is unknown."""
 
@@ -112,7 +121,8 @@ class IsNotTrue(msgspec.Struct, frozen=True):
 
 EVERYTHING = And(())
 
-Predicate = Comparison | Range | Membership | StringMatch | KindTest | WithinBox | NearPoint
+GeoPredicate = WithinBox | NearPoint | WithinPolygon
+Predicate = Comparison | Range | Membership | StringMatch | KindTest | GeoPredicate
 Tree = Predicate | Not | And | Or | IsNotTrue
 
 
@@ -207,6 +217,11 @@ def within(latitude: object, longitude: object, south: object, west: object, nor
     if bottom > top:
         raise FilterError("within needs south <= north (the order is south, west, north, east)")
     return WithinBox(attribute_name(latitude), attribute_name(longitude), bottom, left, top, right)
+
+
+def within_polygon(latitude: object, longitude: object, area: object) -> WithinPolygon:
+    """Build a validated polygon predicate from any form of area that `canonical_area` accepts."""
+    return WithinPolygon(attribute_name(latitude), attribute_name(longitude), canonical_area(area))
 
 
 def near(
@@ -312,7 +327,7 @@ def check_limits(tree: Tree, limits: FilterLimits) -> None:
 
 
 def _names(node: Tree) -> tuple[str, ...]:
-    if isinstance(node, WithinBox | NearPoint):
+    if isinstance(node, GeoPredicate):
         return node.latitude, node.longitude
     if isinstance(node, And | Or | Not | IsNotTrue):
         return ()

@@ -17,22 +17,20 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from cluster.language import geo
-from cluster.language.evaluate import evaluate
+from cluster.language.evaluate import evaluate, is_inside
 from cluster.language.tree import (
     EVERYTHING,
     And,
     Comparison,
+    GeoPredicate,
     IsNotTrue,
     Membership,
-    NearPoint,
     Not,
     Or,
     Predicate,
     Range,
     Scalar,
     Tree,
-    WithinBox,
 )
 
 COLUMNS = ("numbers", "integers", "strings", "flags", "nulls")
@@ -119,7 +117,7 @@ class _Batch:
         if isinstance(tree, IsNotTrue):
             true = self.result(tree.operand).true
             return Kleene(~true, true)
-        if isinstance(tree, WithinBox | NearPoint):
+        if isinstance(tree, GeoPredicate):
             return self._place(tree)
         return self._one(tree, self.attribute(tree.attribute))
 
@@ -128,7 +126,7 @@ class _Batch:
         return Kleene(np.zeros(count, np.bool_), np.zeros(count, np.bool_))
 
     def _one(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
-        assert not isinstance(predicate, WithinBox | NearPoint)
+        assert not isinstance(predicate, GeoPredicate)
         name = predicate.attribute
         found = self._nothing()
 
@@ -160,13 +158,13 @@ class _Batch:
             put(attribute.integers, any_number)
         return found
 
-    def _place(self, predicate: WithinBox | NearPoint) -> Kleene:
-        """Evaluate a box or circle predicate once per distinct location. Non-numeric coordinates give unknown."""
+    def _place(self, predicate: GeoPredicate) -> Kleene:
+        """Evaluate a box, circle or polygon once per distinct location. Non-numeric coordinates give unknown."""
         found = self._nothing()
         latitudes, longitudes = self._doubles(predicate.latitude), self._doubles(predicate.longitude)
         rows = np.flatnonzero(~(np.isnan(latitudes) | np.isnan(longitudes)))
         places, which = np.unique(latitudes[rows] + 1j * longitudes[rows], return_inverse=True)
-        inside = np.array([_is_inside(predicate, place.real, place.imag) for place in places.tolist()], np.bool_)
+        inside = np.array([is_inside(predicate, place.real, place.imag) for place in places.tolist()], np.bool_)
         found.true[rows] = inside[which]
         found.false[rows] = ~inside[which]
         return found
@@ -239,12 +237,6 @@ def _halves(decimals: Any) -> npt.NDArray[np.uint64]:
         return np.empty((0, 2), np.uint64)
     pairs = np.frombuffer(decimals.buffers()[1], dtype="<u8", count=2 * (decimals.offset + count))
     return pairs.reshape(-1, 2)[decimals.offset :]
-
-
-def _is_inside(predicate: WithinBox | NearPoint, latitude: float, longitude: float) -> bool:
-    if isinstance(predicate, WithinBox):
-        return geo.is_within(latitude, longitude, predicate.south, predicate.west, predicate.north, predicate.east)
-    return geo.is_near(latitude, longitude, predicate.centre_latitude, predicate.centre_longitude, predicate.metres)
 
 
 def _is_number(value: Scalar) -> bool:

@@ -23,7 +23,7 @@ import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.language.holds import conjunction_holds, normal_matches
-from cluster.language.normal import Near, NormalForm
+from cluster.language.normal import GeoAtom, NormalForm
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import DIGEST_PREFIX, retained_key
 from cluster.mqtt.rule_results import property_text
@@ -61,7 +61,8 @@ class PublishingRights:
         self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})
         self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None
         self._topic_form = tuple(
-            tuple(atom for atom in atoms if not isinstance(atom, Near) and atom.attribute == _TOPIC) for atoms in form
+            tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and atom.attribute == _TOPIC)
+            for atoms in form
         )
 
     def published(self, publication: bytes, payloads: PayloadReader, *, is_mqtt: bool) -> bytes:
@@ -190,5 +191,7 @@ def _same(one: Any, other: Any) -> bool:
 def _attributes_of(form: NormalForm) -> set[str]:
     atoms = [atom for conjunction in form for atom in conjunction]
     return {
-        name for one in atoms for name in ((one.latitude, one.longitude) if isinstance(one, Near) else (one.attribute,))
+        name
+        for one in atoms
+        for name in ((one.latitude, one.longitude) if isinstance(one, GeoAtom) else (one.attribute,))
     }

@@ -26,8 +26,8 @@ from cluster.language.normal import (
     NULL,
     AnyAtom,
     Conjunction,
+    GeoAtom,
     Kinds,
-    Near,
     NormalForm,
     OneOf,
     Pattern,
@@ -154,12 +154,12 @@ def _can_be_key(atoms: Conjunction) -> bool:
 
 
 def _on_name(atoms: Conjunction) -> list[AnyAtom]:
-    return [atom for atom in atoms if not isinstance(atom, Near) and atom.attribute == NAME_ATTRIBUTE]
+    return [atom for atom in atoms if not isinstance(atom, GeoAtom) and atom.attribute == NAME_ATTRIBUTE]
 
 
 def _tested(atoms: Conjunction) -> set[str]:
     return {
         name
         for atom in atoms
-        for name in ((atom.latitude, atom.longitude) if isinstance(atom, Near) else (atom.attribute,))
+        for name in ((atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,))
     }

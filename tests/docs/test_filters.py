@@ -1,4 +1,4 @@
-"""Executes every example and every invalid filter on the page about filters."""
+"""Executes every example and every invalid filter on the pages about filters and polygons."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ TEXT = page("reference/filters.md")
 RESULTS = {"true": True, "false": False, "unknown": None}
 
 
-EXAMPLES = table(TEXT, "filter", "attributes", "result")
-REFUSALS = table(TEXT, "filter", "the error message contains")
+PAGES = (TEXT, page("reference/polygons.md"))
+EXAMPLES = [row for text in PAGES for row in table(text, "filter", "attributes", "result")]
+REFUSALS = [row for text in PAGES for row in table(text, "filter", "the error message contains")]
 
 
 def test_the_page_has_the_tables() -> None:

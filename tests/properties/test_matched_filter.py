@@ -69,3 +69,11 @@ def test_integers_beyond_doubles(text: str, expected: list[bool]) -> None:
 def test_no_rows_at_all() -> None:
     empty = batch_of([{"a": 1}]).slice(0, 0)
     assert true_rows(parse("a > 1 or b == 'x' or near(a, b, 0, 0, 5)").tree, empty).tolist() == []
+
+
+def test_polygons() -> None:
+    rows: list[Attributes] = [{"lat": lat, "lon": lon / 2} for lat in range(-1, 11) for lon in range(-1, 20)]
+    rows += [{}, {"lat": 1}, {"lat": "1", "lon": 1}]
+    inside = "within(lat, lon, 'POLYGON ((0 0, 9 0, 0 9, 0 0), (1 1, 5 1, 1 5, 1 1))')"
+    for text in (inside, f"not {inside}", f"({inside}) is not true"):
+        agree(parse(text), batch_of(rows), rows)

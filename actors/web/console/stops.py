@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 from actors.web.console.publications import Recipients, SeenPublication
 from cluster.admin import Document
 from cluster.language.encoding import decode_normal
-from cluster.language.normal import Near
+from cluster.language.normal import GeoAtom
 
 STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
 
@@ -59,7 +59,7 @@ def way_of(
 def _names(why: Document) -> set[str]:
     """Return the attribute names that the subscription's filter uses."""
     form = decode_normal(base64.b64decode(why["subscriber"]["subscription"]["normal_form"]))
-    return {atom.attribute for conjunction in form for atom in conjunction if not isinstance(atom, Near)}
+    return {atom.attribute for conjunction in form for atom in conjunction if not isinstance(atom, GeoAtom)}
 
 
 def _without_trace(subscription: Document, client: Document | None) -> Way:

@@ -1,0 +1,155 @@
+"""Reads and validates the area of a `within` predicate from GeoJSON, WKT or a list of corners."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+from itertools import pairwise
+
+import msgspec
+
+from cluster.errors import FilterError
+from cluster.language.limits import VERTICES_MAX
+from cluster.language.polygon import IndexedRing, Point, Polygon, Ring, read_wkt, side, wkt_of
+
+_NESTING_MAX = 8
+_PAIRS_PER_EDGE = 32
+"""The search for crossing edges compares at most this many pairs per edge, which bounds its time."""
+_MEMBERS = {"FeatureCollection": "features", "GeometryCollection": "geometries"}
+
+
+def canonical_area(area: object) -> str:
+    """Validate an area, and return its canonical WKT.
+
+    Args:
+        area: GeoJSON as a mapping, as text or as an object with `__geo_interface__`; WKT; or a sequence
+            of (latitude, longitude) corners.
+
+    Raises:
+        FilterError: The area is malformed, or has too many vertices.
+    """
+    area = getattr(area, "__geo_interface__", area)
+    if isinstance(area, str):
+        return _of_text(area)
+    if isinstance(area, Mapping):
+        return _checked(list(_of_geojson(area)))
+    if not isinstance(area, list | tuple):
+        raise FilterError(f"an area is GeoJSON, WKT or a list of corners, not {type(area).__name__}")
+    ring = [(longitude, latitude) for latitude, longitude in map(_pair, area)]
+    return _checked([[ring if ring[:1] == ring[-1:] else [*ring, ring[0]]]], "a corner is (latitude, longitude)")
+
+
+@lru_cache(maxsize=128)  # a rule substitutes `$area` for every reading
+def _of_text(text: str) -> str:
+    return _checked(list(_of_geojson(_decoded(text))) if text.lstrip().startswith("{") else read_wkt(text))
+
+
+def _decoded(text: str) -> object:
+    try:
+        return msgspec.json.decode(text)
+    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        raise FilterError(f"the area is not valid JSON: {error}") from error
+
+
+def _of_geojson(found: object, depth: int = 0) -> Iterator[Polygon]:
+    if not isinstance(found, Mapping) or depth > _NESTING_MAX:
+        raise FilterError("expected a GeoJSON object with a Polygon or MultiPolygon geometry")
+    kind = str(found.get("type"))
+    if kind == "Feature":
+        yield from _of_geojson(found.get("geometry"), depth + 1)
+    elif kind in _MEMBERS:
+        for member in _list(found.get(_MEMBERS[kind]), _MEMBERS[kind]):
+            yield from _of_geojson(member, depth + 1)
+    elif kind in ("Polygon", "MultiPolygon"):
+        coordinates = _list(found.get("coordinates"), "coordinates")
+        for polygon in [coordinates] if kind == "Polygon" else coordinates:
+            yield [[_pair(point) for point in _list(ring, "a ring")] for ring in _list(polygon, "a polygon")]
+    else:
+        raise FilterError(f"the GeoJSON type {kind!r:.40} has no area: use Polygon or MultiPolygon")
+
+
+def _list(found: object, name: str) -> Sequence[object]:
+    if not isinstance(found, list | tuple) or not found:
+        raise FilterError(f"in GeoJSON, {name} must be a list that is not empty")
+    return found
+
+
+def _pair(found: object) -> Point:
+    """Return the first two numbers of a position. Further numbers, such as an altitude, are ignored."""
+    if isinstance(found, list | tuple) and len(found) >= 2:
+        first, second = found[:2]
+        if all(
+            isinstance(one, int | float) and not isinstance(one, bool) and abs(one) < 1e300 for one in (first, second)
+        ):
+            return float(first), float(second)
+    raise FilterError(f"a vertex must be a pair of numbers, not {found!r:.40}: check the nesting of the brackets")
+
+
+def _checked(polygons: list[Polygon], order: str = "GeoJSON and WKT put the longitude first") -> str:
+    """Validate the polygons, and return their canonical WKT. `order` explains swapped coordinates."""
+    count = sum(len(ring) - 1 for polygon in polygons for ring in polygon)
+    if count > VERTICES_MAX:
+        raise FilterError(f"an area of {count} vertices, more than {VERTICES_MAX}: simplify it", limit=VERTICES_MAX)
+    for number, polygon in enumerate(polygons, 1):
+        whose = f" of polygon {number}" if len(polygons) > 1 else ""
+        names = [f"the outer ring{whose}", *(f"hole {hole}{whose}" for hole in range(1, len(polygon)))]
+        for name, ring in zip(names, polygon, strict=True):
+            if problem := _coordinate_problem(ring, order) or _shape_problem(ring):
+                raise FilterError(f"{name} {problem}")
+        if len(polygon) > 1:
+            outer = IndexedRing(polygon[0])
+            for name, hole in zip(names[1:], polygon[1:], strict=True):
+                if any(outer.locate(*point) < 0 for point in hole):
+                    raise FilterError(f"{name} is not inside the outer ring: separate areas need a MultiPolygon")
+    return wkt_of(polygons)
+
+
+def _coordinate_problem(ring: Ring, order: str) -> str:
+    for x, y in ring:
+        if abs(x) <= 90 < abs(y) <= 180:
+            return f"has the latitude {y:g}, so its coordinates seem to be swapped: {order}"
+        if not (abs(x) <= 180 and abs(y) <= 90):
+            return f"has a vertex at {_place((x, y))}: use WGS 84 degrees, at most 90 and 180"
+    for start, end in pairwise(ring):
+        if 180 < abs(start[0] - end[0]) < 360:
+            return (
+                f"has an edge over more than 180 degrees of longitude, from {_place(start)}: add a vertex between its"
+                " ends or, to cross the antimeridian, split the polygon there"
+            )
+    return ""
+
+
+def _shape_problem(ring: Ring) -> str:
+    corners = list(dict.fromkeys(ring))
+    if len(corners) < 3:
+        return "has fewer than three different vertices"
+    if ring[0] != ring[-1]:
+        return "is not closed: its last vertex must repeat the first"
+    if not any(side(*corners[0], *corners[1], *corner) for corner in corners[2:]):
+        return "has no area: all its vertices are on one line"
+    crossing = _crossing_edge(ring)
+    return "" if crossing is None else f"crosses itself on the edge from {_place(crossing)}: list its vertices in order"
+
+
+def _crossing_edge(ring: Ring) -> Point | None:
+    """Sweep from south to north, and return an end of an edge that crosses another edge; None if none is found."""
+    edges = sorted(((a, b) if a[1] <= b[1] else (b, a) for a, b in pairwise(ring)), key=lambda edge: edge[0][1])
+    pairs_left = _PAIRS_PER_EDGE * len(edges)
+    active: list[tuple[Point, Point]] = []
+    for a, b in edges:
+        active = [edge for edge in active if edge[1][1] > a[1]]
+        pairs_left -= len(active)
+        if pairs_left < 0:
+            break
+        west, east = sorted((a[0], b[0]))
+        for c, d in active:
+            if (c[0] <= west and d[0] <= west) or (c[0] >= east and d[0] >= east) or c in (a, b) or d in (a, b):
+                continue
+            if side(*a, *b, *c) * side(*a, *b, *d) < 0 and side(*c, *d, *a) * side(*c, *d, *b) < 0:
+                return a
+        active.append((a, b))
+    return None
+
+
+def _place(point: Point) -> str:
+    return f"latitude {point[1]:.10g}, longitude {point[0]:.10g}"
