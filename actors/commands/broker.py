@@ -112,13 +112,24 @@ def in_container() -> bool:
 
 
 def access_warnings(config: Config) -> list[str]:
-    """Return warnings if the cluster needs no login, or cannot be reached from outside its container."""
-    host = config.client_port.host
-    here = is_loopback(host)
+    """Return warnings about missing logins, weak or missing encryption, and ports that a container hides."""
+    public = {key: port for key, port in config.ports.items() if not is_loopback(port.host)}
+    host = next(iter(public.values()), config.client_port).host
+    here = not public
     lines = []
     if not config.users_file.exists():
-        everybody = "all users of this machine" if here else f"everybody who reaches {host}"
+        everybody = (
+            "all users of this machine" if here else f"everybody who reaches {host.replace('*', 'this machine')}"
+        )
         lines.append(f"open to {everybody}; kittiwake user add closes it")
+    else:
+        plain = [f"{port.host}:{port.port} ({key})" for key, port in public.items() if port.tls is None]
+        lines += [f"passwords and messages cross the network without TLS at {', '.join(plain)}"] if plain else []
+    lines += [
+        f"listener {one.label} accepts the TLS ciphers {one.ciphers}, which may lack forward secrecy"
+        for one in config.mqtt_listeners.values()
+        if one.ciphers is not None
+    ]
     if here and in_container():
         lines.append(f"{host} is unreachable from outside this container; to open it, see kittiwake tls new HOST")
     return lines

@@ -89,9 +89,15 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
 
 
 def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
-    """Return a line with the MQTT addresses, or an empty list if there are none."""
+    """Return a line with the addresses of `mqtt.port`, if any, and one for each additional MQTT listener."""
     scheme = "mqtt" if config.client_port.tls is None else "mqtts"
-    return [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
+    lines = [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
+    for one in config.mqtt_listeners.values():
+        host = f"[{one.host}]" if ":" in one.host else one.host
+        lines.append(
+            f"MQTT clients connect to {'mqtts' if one.tls else 'mqtt'}://{host}:{one.port} (listener {one.label})"
+        )
+    return lines
 
 
 def disk_line(document: Mapping[str, Any]) -> list[str]:

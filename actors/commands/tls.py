@@ -22,6 +22,7 @@ def tls() -> None:
 @tls.command(short_help="Generate ca.pem, server.pem and server.key.")
 @click.argument("hosts", metavar="HOST...", nargs=-1)
 @click.option("--lanes", is_flag=True, help="Generate the files for TLS between the cluster's machines. Takes no HOST.")
+@click.option("--rsa", is_flag=True, help="Use RSA keys instead of elliptic curves, for devices that support only RSA.")
 @click.option(
     "--directory",
     type=click.Path(file_okay=False, path_type=Path),
@@ -29,7 +30,7 @@ def tls() -> None:
     metavar="DIRECTORY",
     help="Folder for the files. Default: the working directory.",
 )
-def new(hosts: tuple[str, ...], lanes: bool, directory: Path) -> None:
+def new(hosts: tuple[str, ...], lanes: bool, rsa: bool, directory: Path) -> None:
     """Generate a certificate for each DNS name or IP address HOST that clients use to reach the broker.
 
     Writes ca.pem, for the clients, and server.pem and server.key, for client_port.tls in the configuration. The
@@ -54,7 +55,7 @@ def new(hosts: tuple[str, ...], lanes: bool, directory: Path) -> None:
         if path.exists():
             raise CommandFailure(f"{path} is there already; remove it, or choose another folder by --directory")
     try:
-        made = new_certificates(hosts or ("kittiwake-lanes",), mutual=lanes)
+        made = new_certificates(hosts or ("kittiwake-lanes",), mutual=lanes, use_rsa=rsa)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="HOST") from error
     directory.mkdir(parents=True, exist_ok=True)

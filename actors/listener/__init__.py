@@ -4,6 +4,7 @@ clients            all connections of one process; passes their events to the st
 acceptor           listens on a port and accepts one connection per loop iteration
 client_socket      one SDK connection
 mqtt_socket        one MQTT connection, plain or over WebSocket
+mqtt_listeners     the additional MQTT ports of `mqtt.listeners`
 web_socket         WebSocket framing and origin checks
 tls_socket         TLS for one connection
 handshakes         the thread that runs TLS handshakes

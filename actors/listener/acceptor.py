@@ -12,6 +12,9 @@ import errno
 import logging
 import socket
 from collections.abc import Awaitable, Callable
+from typing import Any
+
+from cluster.config import ALL_INTERFACES
 
 BACKLOG = 1024
 REST_S = 1.0
@@ -20,6 +23,17 @@ SHORTAGE_S = 1.0
 """Delay before accepting again after running out of file descriptors or memory."""
 
 log = logging.getLogger("kittiwake")
+
+
+def addresses_of(host: str, port: int) -> list[tuple[Any, ...]]:
+    """Resolve a host to the `getaddrinfo` entries to bind. For `*`, omit IPv6 if the kernel lacks it. Blocks."""
+    if host != ALL_INTERFACES:
+        return list(dict.fromkeys(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)))
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError:
+        return addresses_of("0.0.0.0", port)
+    return addresses_of("0.0.0.0", port) + addresses_of("::", port)
 
 
 class Acceptor:
@@ -54,9 +68,9 @@ class Acceptor:
         Raises:
             OSError: The port cannot be bound.
         """
-        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        found = await asyncio.to_thread(addresses_of, host, port)
         try:
-            for family, kind, protocol, _, address in dict.fromkeys(found):
+            for family, kind, protocol, _, address in found:
                 listener = socket.socket(family, kind, protocol)
                 self._sockets.append(listener)
                 listener.setblocking(False)

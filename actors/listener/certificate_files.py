@@ -10,13 +10,17 @@ import ssl
 import stat
 import time
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from cluster.client.tls import ALPN
-from cluster.config import TlsFiles
+from cluster.config import ClientPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
 
-WEB = ("h2", "http/1.1", "http/1.0")
-"""ALPN protocols offered only to detect browsers. Without them, a browser would look like a client without ALPN."""
+WEB = ("http/1.1", "h2", "http/1.0")
+"""The ALPN protocols of browsers, in order of preference. A WebSocket needs HTTP/1.1, and Firefox offers `h2` as well.
+
+Without the other two, a browser that offers only those would look like a client without ALPN.
+"""
 
 _ALTERNATIVE_NAMES = bytes.fromhex("551d11")
 """The object identifier of the extension subjectAltName."""
@@ -26,14 +30,28 @@ log = logging.getLogger("kittiwake")
 Stamps = tuple[tuple[int, int, int], ...]
 
 
+class TlsOptions(NamedTuple):
+    requires_certificate: bool = False
+    ciphers: str | None = None
+    """An OpenSSL cipher list, or None for Python's default."""
+
+    @classmethod
+    def of(cls, port: ClientPort) -> TlsOptions:
+        return cls(port.client_certificates != "optional", port.ciphers) if isinstance(port, MqttListener) else cls()
+
+
+DEFAULTS = TlsOptions()
+
+
 class CertificateFiles:
     """The server certificate, reloaded when its files change. Raises ConfigError if they are unusable at startup."""
 
-    def __init__(self, files: TlsFiles, setting: str = "client_port.tls") -> None:
+    def __init__(self, files: TlsFiles, setting: str = "client_port.tls", options: TlsOptions = DEFAULTS) -> None:
+        self._options = options
         self._setting = setting
         self._files = files
         self._stamps = self._read_stamps()
-        self.context, self._ends_s = read_certificate(files, setting)
+        self.context, self._ends_s = read_certificate(files, setting, options)
         self._warn()
 
     def refresh(self) -> None:
@@ -45,7 +63,7 @@ class CertificateFiles:
             return
         self._stamps = stamps
         try:
-            self.context, self._ends_s = read_certificate(self._files, self._setting)
+            self.context, self._ends_s = read_certificate(self._files, self._setting, self._options)
         except ConfigError as error:
             log.error("%s; the previous certificate stays in use", error)
         else:
@@ -65,7 +83,7 @@ class CertificateFiles:
 
     def _read_stamps(self) -> Stamps:
         stamps = []
-        for path in (self._files.certificate, self._files.key, self._files.client_ca):
+        for path in (self._files.certificate, self._files.key, self._files.client_ca, self._files.client_crl):
             if path is not None:
                 try:
                     found = os.stat(path)
@@ -75,7 +93,9 @@ class CertificateFiles:
         return tuple(stamps)
 
 
-def read_certificate(files: TlsFiles, setting: str = "client_port.tls") -> tuple[ssl.SSLContext, float]:
+def read_certificate(
+    files: TlsFiles, setting: str = "client_port.tls", options: TlsOptions = DEFAULTS
+) -> tuple[ssl.SSLContext, float]:
     """Return a server TLS context and the earliest expiry time in its certificate chain, in Unix seconds.
 
     The context is always new, because a failed load would leave a context in use half updated.
@@ -105,8 +125,26 @@ def read_certificate(files: TlsFiles, setting: str = "client_port.tls") -> tuple
             raise ConfigError(
                 f"{setting}: client_ca {files.client_ca}: {_why(error, 'no certificates in PEM form')}"
             ) from error
-        context.verify_mode = ssl.CERT_OPTIONAL
+        context.verify_mode = ssl.CERT_REQUIRED if options.requires_certificate else ssl.CERT_OPTIONAL
+    if files.client_crl is not None:
+        _load_revocations(context, files.client_crl, setting)
+    if options.ciphers is not None:
+        try:
+            context.set_ciphers(options.ciphers)
+        except (ssl.SSLError, ValueError) as error:
+            raise ConfigError(f"{setting}: the list {options.ciphers!r} selects no cipher") from error
     return context, ends_s
+
+
+def _load_revocations(context: ssl.SSLContext, path: str, setting: str) -> None:
+    expected = "no revocation list in PEM form"
+    try:
+        context.load_verify_locations(path)
+    except OSError as error:
+        raise ConfigError(f"{setting}: client_crl {path}: {_why(error, expected)}") from error
+    if not context.cert_store_stats()["crl"]:
+        raise ConfigError(f"{setting}: client_crl {path}: {expected}")
+    context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
 
 
 def _why(error: Exception, expected: str) -> str:

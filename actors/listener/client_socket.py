@@ -46,6 +46,8 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
 
     PROTOCOL = ""
     """The name of the client's protocol, which is reported to the state machine when the client connects."""
+    listener = ""
+    """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
     ALPN: tuple[str | None, ...] = (None, ALPN)
     """The ALPN protocols accepted in a TLS handshake. None accepts clients without ALPN."""
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))
@@ -66,11 +68,19 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     @property
     def certificate_name(self) -> str:
         """The first DNS name in the client's certificate, or else its common name, or "" if it has neither."""
+        names = (name for kind, name in self._certificate.get("subjectAltName", ()) if kind == "DNS")
+        return str(next(names, self.common_name))
+
+    @property
+    def common_name(self) -> str:
+        """The common name in the client's certificate, or "" if there is none."""
+        parts = self._certificate.get("subject", ())
+        return str(next((name for part in parts for kind, name in part if kind == "commonName"), ""))
+
+    @property
+    def _certificate(self) -> dict[str, Any]:
         tls = None if self._transport is None else self._transport.get_extra_info("ssl_object")
-        certificate: dict[str, Any] = (tls and tls.getpeercert()) or {}
-        names = [name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"]
-        names += [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]
-        return str(names[0]) if names else ""
+        return (tls and tls.getpeercert()) or {}
 
     def pollable_descriptor(self) -> int | None:
         """Return the socket's file descriptor if its bytes may be read directly, without this class. Otherwise None."""

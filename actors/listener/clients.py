@@ -47,6 +47,8 @@ class Clients:
         self.acceptor: Acceptor | None = None
         self._acceptors: list[Acceptor] = []
         self._handshakes: Handshakes | None = None
+        """The TLS handshakes of the client port and the main MQTT port, which share a certificate."""
+        self._all_handshakes: list[Handshakes] = []
         self.sockets: dict[int, ClientSocket] = {}
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self._out: dict[int, list[bytes]] = {}
@@ -58,9 +60,8 @@ class Clients:
     async def bind(self) -> tuple[str, int]:
         """Bind the client port and return its address. Raises OSError."""
         assert self._address is not None, "this role has no client port"
-        if self._files is not None:
-            self._handshakes = Handshakes(self._files, self._handshake_failed)
-        self.acceptor = self._acceptor(lambda: ClientSocket(self))
+        self._handshakes = self._handshakes_with(self._files)
+        self.acceptor = self._acceptor(lambda: ClientSocket(self), self._handshakes)
         return await self.acceptor.bind(*self._address)
 
     async def bind_mqtt(self, host: str, port: int, rules: WebRules, *, or_any: bool = False) -> tuple[str, int]:
@@ -69,7 +70,7 @@ class Clients:
         Args:
             or_any: Fall back to any free port if this one is in use.
         """
-        acceptor = self._acceptor(lambda: MqttSocket(self, rules))
+        acceptor = self._acceptor(lambda: MqttSocket(self, rules), self._handshakes)
         try:
             return await acceptor.bind(host, port, listen=True)
         except OSError as error:
@@ -77,8 +78,19 @@ class Clients:
                 raise
         return await acceptor.bind(host, 0, listen=True)
 
-    def _acceptor(self, make: Callable[[], ClientSocket]) -> Acceptor:
-        handshakes = self._handshakes
+    async def bind_listener(
+        self, host: str, port: int, make: Callable[[], ClientSocket], files: CertificateFiles | None
+    ) -> None:
+        """Bind an additional port with its own certificate, or without TLS. Clients queue until `open`."""
+        await self._acceptor(make, self._handshakes_with(files)).bind(host, port, listen=True)
+
+    def _handshakes_with(self, files: CertificateFiles | None) -> Handshakes | None:
+        if files is None:
+            return None
+        self._all_handshakes.append(Handshakes(files, self._handshake_failed))
+        return self._all_handshakes[-1]
+
+    def _acceptor(self, make: Callable[[], ClientSocket], handshakes: Handshakes | None) -> Acceptor:
         acceptor = Acceptor(make if handshakes is None else lambda: TlsSocket(handshakes, make()))
         self._acceptors.append(acceptor)
         return acceptor
@@ -97,14 +109,16 @@ class Clients:
         """Close the ports, and close each connection once its write buffer is flushed."""
         for acceptor in self._acceptors:
             acceptor.close()
-        if self._handshakes is not None:
-            self._handshakes.close()
+        for handshakes in self._all_handshakes:
+            handshakes.close()
         self.gathering.close()
         for client in list(self.sockets.values()):
             client.close()
 
     def gauges(self) -> dict[str, int]:
-        return {} if self._files is None else self._files.gauges()
+        """Return the metrics of the certificate that expires first."""
+        found = (handshakes.files.gauges() for handshakes in self._all_handshakes)
+        return min(found, key=lambda gauges: gauges["certificate_expires_seconds"], default={})
 
     # Instructions from the state machine -------------------------------------------------------------------------
 
@@ -149,7 +163,9 @@ class Clients:
         client.number = self._next_number
         self._next_number += 1
         self.sockets[client.number] = client
-        self._dispatch(ClientConnected(client.number, client.address, client.certificate_name, client.PROTOCOL))
+        self._dispatch(
+            ClientConnected(client.number, client.address, client.certificate_name, client.PROTOCOL, client.listener)
+        )
 
     def _handshake_failed(self, address: str, reason: str) -> None:
         self._dispatch(HandshakeFailed(address, reason))

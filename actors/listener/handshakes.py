@@ -24,6 +24,8 @@ HELLO_S, ANSWER_S = 5.0, 30.0
 
 The second is long because one busy program may run many clients, and aborting wastes the work already done.
 """
+MQTT_HELLO_S = 60.0
+"""The timeout for the first handshake message of an MQTT client, whose modem may be slow to send it."""
 MAX_PENDING = 4096
 """Maximum pending handshakes. Beyond it the oldest is aborted, since it is the closest to timing out."""
 REFRESH_S = 60.0
@@ -76,12 +78,12 @@ class Handshakes:
             self._stopped = True
             self._changed.notify()
 
-    def begin(self, client: Handshaking) -> None:
+    def begin(self, client: Handshaking, *, is_mqtt: bool = False) -> None:
         """Start the timeout for a new connection, and reload the certificate if it has changed."""
         self.files.refresh()
         if len(self._pending) >= MAX_PENDING:
             next(iter(self._pending)).abort_handshake(f"{MAX_PENDING} handshakes are pending")
-        self.wait(client, HELLO_S)
+        self.wait(client, MQTT_HELLO_S if is_mqtt else HELLO_S)
 
     def wait(self, client: Handshaking, seconds: float) -> None:
         """Set the timeout for a client's next handshake message."""

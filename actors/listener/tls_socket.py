@@ -48,7 +48,7 @@ class TlsSocket(asyncio.BufferedProtocol):
     def connection_made(self, transport: Any) -> None:
         """Wait for the client's first message."""
         self._tcp = transport
-        self._handshakes.begin(self)
+        self._handshakes.begin(self, is_mqtt=self._client.PROTOCOL == "mqtt")
 
     def get_buffer(self, sizehint: int) -> memoryview:
         del sizehint

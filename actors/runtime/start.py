@@ -13,6 +13,7 @@ from secrets import token_bytes
 from typing import NamedTuple
 
 from actors.listener.certificate_files import CertificateFiles
+from actors.listener.mqtt_listeners import bind_listeners
 from actors.listener.mqtt_socket import WebRules
 from actors.listener.open_files import fit_to_open_files
 from actors.monitoring.discovery import TargetsFile, targets_document
@@ -192,6 +193,7 @@ async def start_role(
     if isinstance(machine, ConnectionPoint):
         measures.answered = machine.answered
         machine.parts.filter_parsing.has_worker = True
+        machine.parts.gate.identity_listeners = config.identity_listeners
     serves_clients = peer.layer == CONNECTION_POINT
     tls = config.client_port.tls
     shell = Shell(
@@ -210,8 +212,9 @@ async def start_role(
             client_host, client_port = await shell.bind_clients()
             clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"
             mqtt = _mqtt_port(peer.slot, config, client_address)
+            rules = WebRules(config.mqtt.origins, config.client_limits.frame_bytes)
+            await bind_listeners(shell.clients, config, peer.slot, rules)
             if mqtt is not None:
-                rules = WebRules(config.mqtt.origins, config.client_limits.frame_bytes)
                 client_host, client_port = await shell.clients.bind_mqtt(
                     mqtt.host, mqtt.port, rules, or_any=mqtt.or_any
                 )
@@ -265,7 +268,7 @@ class MqttPort(NamedTuple):
 def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
     """Return the address to bind for MQTT, or None for no MQTT. `known` holds the addresses used before a restart."""
     settings, configured = config.mqtt, config.client_port
-    if not settings.enabled:
+    if not settings.enabled or (settings.port is None and settings.listeners):
         return None
     former = known.partition(" ")[2]
     if former:

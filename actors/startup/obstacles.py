@@ -17,7 +17,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from actors.listener.certificate_files import read_certificate
+from actors.listener.acceptor import addresses_of
+from actors.listener.certificate_files import TlsOptions, read_certificate
 from actors.runtime.lane_sockets import lane_context
 from actors.startup.process_table import all_pids, listeners, parent_of
 from actors.startup.run_files import is_process, read_run_file, running
@@ -41,8 +42,7 @@ SHOWN = 60  # characters of a command line shown in errors
 async def check_start(config: Config) -> None:
     """Wait until the cluster can start, or raise ConfigError or KittiwakeError with the reason why it cannot."""
     _check_ports(config)
-    _check_certificate(config)
-    _check_lane_certificate(config)
+    _check_certificates(config)
     _check_payloads(config)
     check_folder(config.directory, "`--directory` or data_directory")
     output = config.output.path
@@ -81,26 +81,24 @@ def metrics_port_taken(config: Config) -> str | None:
     return None if _is_free(metrics.host, metrics.port) is None else _named(_holder_of(metrics.port))
 
 
-def _check_certificate(config: Config) -> None:
-    """Raise ConfigError if the TLS certificate is unusable or expired. Skipped for an external Ray cluster."""
-    files = config.client_port.tls
-    if files is None or config.ray.address is not None:
-        return
-    _, ends_s = read_certificate(files)
-    if ends_s < time.time():
-        until = time.strftime("%Y-%m-%d", time.gmtime(ends_s))
-        raise ConfigError(f"client_port.tls: certificate {files.certificate} has expired on {until}")
+def _check_certificates(config: Config) -> None:
+    """Raise ConfigError if a TLS certificate is unusable or expired.
+
+    The certificates for clients are skipped on an external Ray cluster, whose machines have their own files.
+    """
+    for key, port in config.ports.items():
+        if port.tls is not None and config.ray.address is None:
+            _check_certificate(port.tls, f"{key}.tls", TlsOptions.of(port))
+    if (files := config.lanes.tls) is not None:
+        lane_context(files, server=True)
+        _check_certificate(TlsFiles(files.certificate, files.key), "lanes.tls", TlsOptions())
 
 
-def _check_lane_certificate(config: Config) -> None:
-    files = config.lanes.tls
-    if files is None:
-        return
-    lane_context(files, server=True)
-    _, ends_s = read_certificate(TlsFiles(files.certificate, files.key), "lanes.tls")
+def _check_certificate(files: TlsFiles, setting: str, options: TlsOptions) -> None:
+    _, ends_s = read_certificate(files, setting, options)
     if ends_s < time.time():
         until = time.strftime("%Y-%m-%d", time.gmtime(ends_s))
-        raise ConfigError(f"lanes.tls: certificate {files.certificate} has expired on {until}")
+        raise ConfigError(f"{setting}: certificate {files.certificate} has expired on {until}")
 
 
 def _check_payloads(config: Config) -> None:
@@ -187,9 +185,13 @@ def _patience_s(config: Config) -> float:
 
 def _taken(config: Config) -> tuple[str, float] | None:
     """If a connection point's port is unavailable, return the error message and how long to wait for the port."""
-    host = config.client_port.host
+    clients = config.client_port
     slots = range(config.layers.connection_points)
-    for first, setting in ((config.client_port.port, "`--port`"), (_mqtt_port(config), "mqtt.port")):
+    for host, first, setting, section in (
+        (clients.host, clients.port, "`--port`", "client_port"),
+        (clients.host, _mqtt_port(config), "mqtt.port", "client_port"),
+        *((one.host, one.port, f"{key}.port", key) for key, one in config.mqtt_listeners.items()),
+    ):
         for number in [first + slot for slot in slots if first]:
             error = _is_free(host, number)
             if error is None:
@@ -200,14 +202,14 @@ def _taken(config: Config) -> tuple[str, float] | None:
                 if holder is None:
                     return said, UNKNOWN_S
                 return said, DYING_S if _is_left_over(holder) else 0.0
-            return f"clients can't connect to {host}:{number}: {error.strerror or error}; see client_port", 0.0
+            return f"clients can't connect to {host}:{number}: {error.strerror or error}; see {section}", 0.0
     return None
 
 
 def _is_free(host: str, port: int) -> OSError | None:
     """Return None if the port is free, otherwise the error from listening on it."""
     try:
-        family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        family, kind, protocol, _, address = addresses_of(host, port)[0]
         with socket.socket(family, kind, protocol) as probe:
             # Match the real server, which also sets this option to ignore connections in TIME_WAIT.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -25,6 +25,7 @@ from actors.storage.locks import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.messages import MAIN_LISTENER, SDK_LISTENER
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
 from cluster.users.permission import role_warnings
@@ -90,7 +91,8 @@ class UsersFile:
     """Keeps the coordinator in sync with the users file. `say` receives messages about changes and errors."""
 
     def __init__(self, config: Config, say: Callable[[str], None]) -> None:
-        self._port = config.client_port
+        self._ports = config.ports
+        self._listeners = {SDK_LISTENER, MAIN_LISTENER, *(one.label for one in config.mqtt.listeners)}
         self._path = config.users_file
         self._must_be_there = config.users is not None
         self._say = say
@@ -109,12 +111,14 @@ class UsersFile:
             raise ConfigError(
                 f"users: {self._path} is not there; `kittiwake user add NAME --role ROLE` makes it, with a first user"
             )
-        elif self._port.needs_users:
-            accepted = "true" if self._port.insecure else "no-users"
-            raise ConfigError(
-                f"client_port.host: {self._port.host} is open to others and there are no users: run "
-                f'"kittiwake user add NAME --role ROLE", or set client_port.insecure: {accepted}'
-            )
+        else:
+            for key, port in self._ports.items():
+                if port.needs_users:
+                    accepted = "true" if port.insecure else "no-users"
+                    raise ConfigError(
+                        f"{key}.host: {port.host} is open to others and there are no users: run "
+                        f'"kittiwake user add NAME --role ROLE", or set {key}.insecure: {accepted}'
+                    )
 
     async def begin(self, admin: Admin, patience_s: float) -> None:
         """Send the users to a coordinator that has just started.
@@ -176,7 +180,8 @@ class UsersFile:
         self._version, self._is_due = state["version"], False
 
     def _warn(self, document: UsersDocument) -> None:
-        former, self._warnings = self._warnings, [*role_warnings(document.roles), *login_warnings(document)]
+        former, self._warnings = self._warnings, role_warnings(document.roles)
+        self._warnings += login_warnings(document, self._listeners)
         for warning in self._warnings:
             if warning not in former:
                 self._say(f"{self._path}: {warning}")

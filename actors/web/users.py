@@ -24,7 +24,7 @@ class KnownUsers:
     def __init__(self, config: Config) -> None:
         self._reader = UsersReader(config.users_file)
         self._path = config.users_file
-        self._expected = config.users is not None or config.client_port.needs_users
+        self._expected = config.users is not None or any(port.needs_users for port in config.ports.values())
         self._gate = Gate(secrets.token_bytes(32))
         self._again_s = float("-inf")
         self._reading = asyncio.Lock()

@@ -9,6 +9,7 @@ loading     load a file as a Config
 from cluster.config.documents import CONFIG_BYTES, Places, read_lines, read_yaml, settings_from
 from cluster.config.loading import OTHER_KINDS, config_from, kept_directory, load_config
 from cluster.config.sections import (
+    ALL_INTERFACES,
     DATA_FILE,
     LOCAL_OUTPUT,
     OFFERED_STRATEGIES,
@@ -29,6 +30,7 @@ from cluster.config.sections import (
     LaneTls,
     Layers,
     Metrics,
+    MqttListener,
     MqttPayload,
     MqttSettings,
     OutputSettings,
@@ -48,6 +50,7 @@ from cluster.config.sections import (
 from cluster.loopback import is_loopback
 
 __all__ = [
+    "ALL_INTERFACES",
     "CONFIG_BYTES",
     "DATA_FILE",
     "LOCAL_OUTPUT",
@@ -70,6 +73,7 @@ __all__ = [
     "LaneTls",
     "Layers",
     "Metrics",
+    "MqttListener",
     "MqttPayload",
     "MqttSettings",
     "OutputSettings",

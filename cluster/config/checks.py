@@ -5,9 +5,10 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
-from cluster.config.sections import MAX_SLOTS, Config
+from cluster.config.sections import ALL_INTERFACES, MAX_SLOTS, ClientPort, Config
 from cluster.errors import FilterError, RefusedError
 from cluster.loopback import is_loopback
+from cluster.messages import MAIN_LISTENER, SDK_LISTENER
 
 
 def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
@@ -34,24 +35,16 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
     """Yield (key to change, reason) for contradictory settings. With `guarded`, also for ports exposed without TLS."""
     if config.layers.matchers * config.layers.matcher_copies > MAX_SLOTS:
         yield ("layers.matcher_copies", f"multiplied by layers.matchers, it gives more than {MAX_SLOTS} processes")
-    port = config.client_port
-    last = port.port + config.layers.connection_points - 1
-    if port.port and last > 65535:
-        yield ("client_port.port", f"connection point ports end at {last}, the limit is 65535")
     last = (config.mqtt.port or 0) + config.layers.connection_points - 1
     if config.mqtt.port and last > 65535:
         yield ("mqtt.port", f"connection point ports end at {last}, the limit is 65535")
-    if guarded and port.needs_tls:
-        accepted = "no-tls, or true for a port without users as well" if port.needs_users else "true"
-        yield (
-            "client_port.host",
-            f"{port.host} is open to others and there is no TLS: set client_port.tls "
-            f'("kittiwake tls new HOST" creates a test certificate), or set client_port.insecure: {accepted}',
-        )
+    for key, port in config.ports.items():
+        yield from _wrong_port(key, port, config, guarded)
+    yield from _wrong_listeners(config)
     lanes = config.lanes
     if not lanes.port_numbers:
         yield ("lanes.ports", f"{lanes.ports!r} is not a range of ports, such as 7500-7599")
-    if lanes.tls is not None and port.tls is not None and lanes.tls.ca == port.tls.client_ca:
+    if lanes.tls is not None and any(one.tls and one.tls.client_ca == lanes.tls.ca for one in config.ports.values()):
         yield ("lanes.tls.ca", "this CA also signs clients; `kittiwake tls new --lanes` creates a separate one")
     metrics = config.metrics
     if metrics.enabled and not is_loopback(metrics.host) and not metrics.token_file and not metrics.insecure:
@@ -81,3 +74,44 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("output.compact_to_bytes", "below output.compact_below_bytes")
     if config.timing.role_lost_ms < 2 * config.timing.role_heartbeat_ms:
         yield ("timing.role_lost_ms", "below two heartbeats of timing.role_heartbeat_ms")
+
+
+def _wrong_port(key: str, port: ClientPort, config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
+    last = port.port + config.layers.connection_points - 1
+    if port.port and last > 65535:
+        yield (f"{key}.port", f"connection point ports end at {last}, the limit is 65535")
+    if guarded and port.needs_tls:
+        accepted = "no-tls, or true for a port without users as well" if port.needs_users else "true"
+        yield (
+            f"{key}.host",
+            f"{port.host} is open to others and there is no TLS: set {key}.tls "
+            f'("kittiwake tls new HOST" creates a test certificate), or set {key}.insecure: {accepted}',
+        )
+    if port.tls is not None and port.tls.client_crl is not None and port.tls.client_ca is None:
+        yield (f"{key}.tls.client_crl", "needs client_ca")
+
+
+def _wrong_listeners(config: Config) -> Iterator[tuple[str, str]]:
+    names = {SDK_LISTENER: "client_port", MAIN_LISTENER: "mqtt.port"}
+    count, clients = config.layers.connection_points, config.client_port
+    taken = [("client_port", clients.host, clients.port, count), ("mqtt.port", clients.host, config.mqtt.port, count)]
+    if config.metrics.enabled and config.ray.address is None:
+        taken.append(("metrics.port", config.metrics.host, config.metrics.port, 1))
+    for key, listener in config.mqtt_listeners.items():
+        for other, host, first, width in taken:
+            if first and -count < listener.port - first < width and _share_an_address(host, listener.host):
+                yield (f"{key}.port", f"{other} uses the same port; connection point k listens on port + k")
+        taken.append((key, listener.host, listener.port, count))
+        if names.setdefault(listener.label, key) != key:
+            yield (f"{key}.name", f"{listener.label!r} is the name of {names[listener.label]}")
+        if listener.client_certificates != "optional" and (listener.tls is None or listener.tls.client_ca is None):
+            yield (f"{key}.client_certificates", f"{listener.client_certificates} needs tls.client_ca")
+        if listener.ciphers is not None and listener.tls is None:
+            yield (f"{key}.ciphers", "needs tls")
+
+
+def _share_an_address(one: str, other: str) -> bool:
+    hosts = {one, other}
+    if len(hosts) == 1 or ALL_INTERFACES in hosts or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"}):
+        return True
+    return (":" in one) == (":" in other) and not hosts.isdisjoint(("0.0.0.0", "::"))

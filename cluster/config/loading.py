@@ -109,6 +109,8 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     )
     lanes = msgspec.structs.replace(config.lanes, tls=tls_from_folder(config.lanes.tls))
     config = msgspec.structs.replace(config, lanes=lanes)
+    listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]
+    config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, listeners=listeners))
     if not config.directory.is_absolute():
         directory = kept_directory(path) or folder / config.directory
         config = msgspec.structs.replace(config, data_directory=str(directory))

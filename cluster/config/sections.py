@@ -42,6 +42,8 @@ STOP_SWAP_STOPS = (
 DATA_FILE = "coordinator.db"
 """A file present in every data directory, used to recognise one."""
 USERS_FILE = "users.yaml"
+ALL_INTERFACES = "*"
+"""The host that stands for all IPv4 and IPv6 addresses."""
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -77,11 +79,13 @@ class TlsFiles(Settings, frozen=True):
     certificate: The server certificate, followed by any intermediate certificates.
     key: The certificate's private key. The file must have mode 0600.
     client_ca: CA certificates. A client with a certificate issued by one of them can log in without a password.
+    client_crl: The certificate revocation lists of those CAs. A revoked client certificate is refused.
     """
 
     certificate: str
     key: str
     client_ca: str | None = None
+    client_crl: str | None = None
 
 
 class ClientPort(Settings, frozen=True):
@@ -113,6 +117,33 @@ class ClientPort(Settings, frozen=True):
         return self.tls is None and not is_loopback(self.host) and self.insecure not in (True, "no-tls")
 
 
+class MqttListener(ClientPort, frozen=True):
+    """An additional MQTT port with its own address and certificate. The port also serves WebSocket clients.
+
+    host: The address to listen on. `*` means all IPv4 and IPv6 addresses. A non-loopback address requires `users` and
+    `tls`, or `insecure`.
+    port: Connection point k listens on port + k.
+    tls: `{certificate: FILE, key: FILE}` enables TLS, as in `client_port.tls`. null serves plain TCP.
+    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`), or without both (true).
+    name: The name by which `listeners` in the users file refers to this listener. null uses the port number.
+    client_certificates: With `optional`, a certificate issued by `tls.client_ca` can replace the password. With
+    `required`, a client needs such a certificate and also logs in. With `identity`, a client needs such a certificate,
+    and its common name replaces the user name and password.
+    ciphers: An OpenSSL cipher list for TLS 1.2, such as `DEFAULT`, for old devices. null uses Python's list, which
+    in most builds has only ciphers with forward secrecy.
+    """
+
+    port: Annotated[int, Meta(ge=1, le=65535)] = 1883
+    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,64}\Z")] | None = None
+    client_certificates: Literal["optional", "required", "identity"] = "optional"
+    ciphers: str | None = None
+
+    @property
+    def label(self) -> str:
+        """The listener's name, or else its port number."""
+        return self.name or str(self.port)
+
+
 class MqttPayload(Settings, frozen=True):
     """How to convert the payloads of some MQTT topics to attributes (see `cluster/mqtt/payloads.py`).
 
@@ -130,9 +161,11 @@ class MqttSettings(Settings, frozen=True):
     """The MQTT port, which also serves WebSocket clients at `/mqtt`, and how payloads are decoded. It uses the host and
     TLS settings of `client_port`.
 
-    enabled: false disables the MQTT port.
+    enabled: false disables the MQTT port and all `listeners`.
     port: Connection point k listens on port + k. 0 picks any free port. With null, a loopback `client_port.host` uses
-    1883 (or any free port if 1883 is in use), and any other host opens no MQTT port.
+    1883 (or any free port if 1883 is in use), and any other host opens no MQTT port. If there are `listeners`, null
+    opens only those.
+    listeners: More MQTT ports, each like `{host: 0.0.0.0, port: 8883, tls: {certificate: FILE, key: FILE}}`.
     origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
     from the broker's own host are always allowed.
     where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
@@ -155,6 +188,7 @@ class MqttSettings(Settings, frozen=True):
     separate_copies: list[str] = msgspec.field(default_factory=lambda: ["nodered*"])
     keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
     sys_interval_s: Annotated[int, Meta(ge=1)] = 10
+    listeners: list[MqttListener] = []
 
 
 class RaySettings(Settings, frozen=True):
@@ -591,6 +625,22 @@ class Config(Settings, frozen=True):
     web: WebSettings = WebSettings()
     conditions: dict[str, str | ChainedCondition] = {}
     lanes: LaneSettings = LaneSettings()
+
+    @property
+    def mqtt_listeners(self) -> dict[str, MqttListener]:
+        """The additional MQTT listeners to open, by configuration key."""
+        listeners = self.mqtt.listeners if self.mqtt.enabled else []
+        return {f"mqtt.listeners[{index}]": listener for index, listener in enumerate(listeners)}
+
+    @property
+    def ports(self) -> dict[str, ClientPort]:
+        """`client_port` and the additional MQTT listeners, by configuration key."""
+        return {"client_port": self.client_port, **self.mqtt_listeners}
+
+    @property
+    def identity_listeners(self) -> frozenset[str]:
+        """The names of the listeners on which a client certificate replaces the user name and password."""
+        return frozenset(one.label for one in self.mqtt.listeners if one.client_certificates == "identity")
 
     @property
     def filter_limits(self) -> FilterLimits:

@@ -42,7 +42,7 @@ Parsed = dict[str, Any] | list[Any] | tuple[str, str] | None
 
 def entry_of(user: User) -> str:
     """Format a user as one line of YAML, such as `{role: sensor, secrets: ["sha256:..."]}`."""
-    return _flow(msgspec.to_builtins(user))
+    return flow_yaml(msgspec.to_builtins(user))
 
 
 def names_in(text: str, source: str) -> tuple[list[str], list[str]]:
@@ -225,11 +225,12 @@ def _plain(node: Any) -> Parsed:
     return node.tag, node.value
 
 
-def _flow(value: Any) -> str:
+def flow_yaml(value: Any) -> str:
+    """Format a value as YAML on one line. Strings must be printable."""
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{_scalar(key)}: {_flow(one)}" for key, one in value.items()) + "}"
+        return "{" + ", ".join(f"{_scalar(key)}: {flow_yaml(one)}" for key, one in value.items()) + "}"
     if isinstance(value, list | tuple):
-        return "[" + ", ".join(map(_flow, value)) + "]"
+        return "[" + ", ".join(map(flow_yaml, value)) + "]"
     return _scalar(value) if isinstance(value, str) else json.dumps(value)
 
 

@@ -132,19 +132,15 @@ Check = PasswordCheck | DirectoryCheck
 class Gate:
     """Authenticates logins and resolves permissions, using the latest copy of the users file."""
 
-    def __init__(self, key: bytes = b"", identity_listeners: Collection[str] = ()) -> None:
-        """Start without access control until users are installed.
-
-        Args:
-            key: A random HMAC key for caching passwords.
-            identity_listeners: The listeners on which the client certificate replaces the user name and password.
-        """
+    def __init__(self, key: bytes = b"") -> None:
+        """Start without access control until users are installed. `key` is a random HMAC key for caching passwords."""
         self.version = 0
         """The version of the installed copy of the users file, or 0 before the first."""
         self.is_open = True
         """Whether the cluster has no users, and therefore no access control."""
+        self.identity_listeners: Collection[str] = ()
+        """The listeners on which the client certificate replaces the user name and password."""
         self._key = key
-        self._identity_listeners = identity_listeners
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
         self._tokens_failure = ""
@@ -253,7 +249,7 @@ class Gate:
         """Authenticate a login at `now_ms` (Unix milliseconds), or return the slow check that it needs."""
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
-        if request.listener in self._identity_listeners:
+        if request.listener in self.identity_listeners:
             return self._by_certificate(replace(request, user="", password=""), now_ms)
         if self.takes_tokens and request.password.startswith("eyJ") and request.password.count(".") == 2:
             return self._by_token(request, now_ms)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from cluster.users.document import UsersDocument
@@ -10,8 +11,8 @@ from cluster.users.secrets import parse_secret
 NAMES_SHOWN: Final = 5
 
 
-def login_warnings(document: UsersDocument) -> list[str]:
-    """Return one line for each anonymous user, and one for each kind of weak password."""
+def login_warnings(document: UsersDocument, listeners: Collection[str]) -> list[str]:
+    """Return one line for each anonymous user, for each kind of weak password, and for unknown listener names."""
     warnings: list[str] = []
     short: list[str] = []
     imported: list[str] = []
@@ -34,6 +35,10 @@ def login_warnings(document: UsersDocument) -> list[str]:
             f"passwords of unknown strength, with Mosquitto's hashes: {_listed(imported)}; "
             "`kittiwake user rotate NAME` replaces one"
         )
+    named = {name for user in document.users.values() for name in user.listeners}
+    named.update(document.certificates.listeners if document.certificates else ())
+    if unknown := sorted(named.difference(listeners)):
+        warnings.append(f"`listeners` has names that the configuration does not define: {_listed(unknown)}")
     return warnings
 
 

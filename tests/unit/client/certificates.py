@@ -51,6 +51,16 @@ class Authority:
         )
         return files
 
+    def revoke(self, certificate: Path) -> Path:
+        """Return a file with a revocation list that contains this certificate."""
+        now = datetime.datetime.now(datetime.UTC)
+        serial = x509.load_pem_x509_certificate(certificate.read_bytes()).serial_number
+        revoked = x509.RevokedCertificateBuilder(serial, now - DAY).build()
+        builder = x509.CertificateRevocationListBuilder(self._subject, now - DAY, now + DAY, [], [revoked])
+        file = self.file.with_suffix(".crl")
+        file.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+        return file
+
 
 def _named(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])

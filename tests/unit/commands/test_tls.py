@@ -10,12 +10,15 @@ import pytest
 from tests.unit.commands.test_cli import kittiwake
 
 
-def handshake(folder: Path, host: str, *, trusts: bool = True) -> None:
+def handshake(folder: Path, host: str, *, trusts: bool = True, ciphers: str = "") -> None:
     """Do an in-memory TLS handshake with the certificates in `folder`. Raise ssl.SSLError if the client rejects it."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(folder / "server.pem", folder / "server.key")
     client = ssl.create_default_context(cafile=str(folder / "ca.pem") if trusts else None)
     client.verify_flags |= ssl.VERIFY_X509_STRICT
+    if ciphers:
+        client.maximum_version = ssl.TLSVersion.TLSv1_2
+        client.set_ciphers(ciphers)
     ways = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
         client.wrap_bio(ways[0], ways[1], server_hostname=host),
@@ -44,6 +47,14 @@ def test_clients_accept_the_server_by_each_of_its_names(tmp_path: Path) -> None:
     for host, trusts in (("other.example", True), ("192.0.2.8", True), ("192.0.2.7", False)):
         with pytest.raises(ssl.SSLCertVerificationError):
             handshake(folder, host, trusts=trusts)
+
+
+def test_a_device_with_only_rsa_ciphers_needs_the_option_rsa(tmp_path: Path) -> None:
+    for folder, options in (("curves", ()), ("rsa", ("--rsa",))):
+        assert kittiwake("tls", "new", "broker", "--directory", str(tmp_path / folder), *options).exit_code == 0
+    handshake(tmp_path / "rsa", "broker", ciphers="ECDHE-RSA-AES128-GCM-SHA256")
+    with pytest.raises(ssl.SSLError, match="NO_SHARED_CIPHER"):
+        handshake(tmp_path / "curves", "broker", ciphers="ECDHE-RSA-AES128-GCM-SHA256")
 
 
 def test_files_that_are_there_stay(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ssl
 from typing import Any, ClassVar, TypeVar
 
 from cluster.mqtt.encoding import encode
@@ -36,9 +37,11 @@ class Device:
         self.answer = ConnackPacket()
         self._packets = PacketReader(1 << 24, version=version, topic_aliases=1000)
 
-    async def connect(self, port: int, client_id: str = "device", **fields: Any) -> Device:
+    async def connect(
+        self, port: int, client_id: str = "device", tls: ssl.SSLContext | None = None, **fields: Any
+    ) -> Device:
         """Connect and log in. The CONNACK is stored in `answer`."""
-        self._reader, self._writer = await asyncio.open_connection("127.0.0.1", port)
+        self._reader, self._writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls)
         self.opened.append(self)
         self.send(ConnectPacket(version=self.version, client_id=client_id, **fields))
         self.answer = await self.get(ConnackPacket)

@@ -46,7 +46,8 @@ ODD_NAMES = [
 
 
 def gate_of(users: dict[str, User], **sections: Any) -> Gate:
-    gate = Gate(b"key", ["identity"])
+    gate = Gate(b"key")
+    gate.identity_listeners = ["identity"]
     gate.install(Users(1, encode(UsersDocument(ROLES, users, **sections))))
     return gate
 
@@ -95,12 +96,13 @@ def test_a_short_password_needs_a_flag_and_is_named(path: Path) -> None:  # noqa
     assert user("add", "guest", "--role", "subscriber", "--anonymous", "--listener", "mqtt").exit_code == 0
     document = read_users(path)
     assert parse_secret(document.users["02:00:00:00:00:01"].secrets[0]).matches("mqtt")
-    assert login_warnings(document) == [
+    assert login_warnings(document, ["sdk"]) == [
         "anonymous access: clients without a login are the user guest (role subscriber) on the listeners mqtt",
         "weak passwords: 02:00:00:00:00:01",
+        "`listeners` has names that the configuration does not define: mqtt",
     ]
     assert user("rotate", "02:00:00:00:00:01").exit_code == user("disable", "guest").exit_code == 0
-    assert login_warnings(read_users(path)) == []
+    assert login_warnings(read_users(path), ["mqtt"]) == []
 
 
 def test_an_empty_password_works_only_if_it_was_accepted_as_weak() -> None:

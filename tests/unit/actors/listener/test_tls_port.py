@@ -194,7 +194,7 @@ async def test_a_browser_gets_no_connection_and_a_client_without_alpn_does(
             writer.write(encode_frame(Hello(VERSION, "by-hand", 1, 10)))
             assert bool(await reader.read(100)) is comes_in, protocols
             writer.close()
-    assert "the client speaks h2" in caplog.text
+    assert "the client speaks http/1.1" in caplog.text
 
 
 # Certificates ------------------------------------------------------------------------------------------------------

@@ -1,0 +1,34 @@
+"""The additional MQTT ports of a connection point, which `mqtt.listeners` configures."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from actors.listener.certificate_files import CertificateFiles, TlsOptions
+from actors.listener.client_socket import SocketOwner
+from actors.listener.clients import Clients
+from actors.listener.mqtt_socket import MqttSocket, WebRules
+from cluster.config import Config, MqttListener
+
+
+class ListenerSocket(MqttSocket):
+    """An MQTT connection that carries its listener's name, and follows the listener's `client_certificates`."""
+
+    def __init__(self, owner: SocketOwner, rules: WebRules, settings: MqttListener) -> None:
+        super().__init__(owner, rules)
+        self.listener = settings.label
+        self._certificates = settings.client_certificates
+
+    @property
+    def certificate_name(self) -> str:
+        """The name under which the client's certificate may log in, or "" if the certificate is not a login."""
+        if self._certificates == "optional":
+            return super().certificate_name
+        return self.common_name if self._certificates == "identity" else ""
+
+
+async def bind_listeners(clients: Clients, config: Config, slot: int, rules: WebRules) -> None:
+    """Bind the ports of the connection point with this slot number. Raises OSError or ConfigError."""
+    for key, one in config.mqtt_listeners.items():
+        files = None if one.tls is None else CertificateFiles(one.tls, f"{key}.tls", TlsOptions.of(one))
+        await clients.bind_listener(one.host, one.port + slot, partial(ListenerSocket, clients, rules, one), files)
