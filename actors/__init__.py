@@ -4,6 +4,7 @@ Each package imports only those listed above it, except that `commands/` loads `
 
     background.py  lowers the scheduling priority of long computations
     pausable.py    read-side backpressure for asyncio protocols
+    mosquitto/     conversion of a Mosquitto configuration
     listener/      client sockets of a connection point: TCP, TLS and WebSocket
     storage/       the files that connection points, exit points and the coordinator write
     monitoring/    Prometheus endpoints and their service discovery

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from importlib import import_module
+from keyword import iskeyword
 from typing import Any, NamedTuple
 
 import click
@@ -21,7 +22,7 @@ class CommandEntry(NamedTuple):
 
     name: str
     module: str
-    """The module in `actors.commands` that defines the command under its name."""
+    """The module in `actors.commands` that defines the command under its name, or `NAME_` for a Python keyword."""
     help: str
     """The command's line in `kittiwake --help`. Must equal its `short_help`."""
 
@@ -45,6 +46,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     "Security": (
         CommandEntry("user", "user", "Manage users and their roles."),
         CommandEntry("tls", "tls", "Generate trial TLS certificates."),
+        CommandEntry("import", "importing", "Convert another broker's configuration."),
     ),
     "Publish and subscribe": (
         CommandEntry("pub", "publish", "Publish a reading, or JSON lines from stdin."),
@@ -93,7 +95,8 @@ class Commands(click.Group):
         del ctx
         for entry in _entries():
             if entry.name == cmd_name:
-                command = getattr(import_module(f"actors.commands.{entry.module}"), cmd_name)
+                module = import_module(f"actors.commands.{entry.module}")
+                command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name)
                 assert isinstance(command, click.Command), cmd_name
                 return command
         return None

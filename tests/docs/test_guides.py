@@ -99,7 +99,7 @@ async def test_the_forwarder_retries_an_alarm_that_it_could_not_send():
 @conversation
 async def test_the_role_for_devices_restricts_them_to_their_own_topics():
     (roles,) = blocks(page("how-to/move-from-mosquitto.md"), "yaml")
-    users = yaml.safe_load(roles) | {"users": {"a": {"role": "device"}}}
+    users = yaml.safe_load(roles) | {"users": {"a": {"role": "acl-patterns"}}}
     async with LocalCluster(users=users) as cluster, cluster.connect("a", user="a") as device:
         subscription = await device.subscribe("true")
         with pytest.raises(RejectedError, match="permission"):

@@ -1,0 +1,188 @@
+"""Converts the logins and ACLs of Mosquitto's listeners to Kittiwake users and roles.
+
+With `per_listener_settings`, one name can have a different password and ACL on each listener, but a Kittiwake user has
+one password and one role. Such a user gets its first ACL, and may use only the listeners that granted at least as much.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from actors.mosquitto.acl import Acl, parse_acl
+from actors.mosquitto.listeners import Converted
+from actors.mosquitto.passwords import Password, parse_passwords
+from actors.mosquitto.source import Line, Report, find_file, read_lines
+from actors.mosquitto.topic_filters import role_filter
+from cluster.language.limits import DEFAULT_LIMITS
+from cluster.users.document import Certificates, Limits, Role, User, UsersDocument
+from cluster.users.names import user_name_error
+from cluster.users.template import ALL, NONE
+
+LIMITS: Final = Limits(
+    subscriptions=None,
+    conjunctions=DEFAULT_LIMITS.conjunctions,
+    filter_ms_per_s=None,
+    connections=None,
+    durable_sessions=None,
+    valid_publications=None,
+    filter_bytes=None,
+)
+"""The limits of imported roles. Mosquitto has no quotas per user, and a long ACL needs many conjunctions."""
+
+
+class Rights(NamedTuple):
+    """The filters of a role."""
+
+    publish: str
+    receive: str
+
+
+UNRESTRICTED: Final = Rights(ALL, ALL)
+NO_ACCESS: Final = Rights(NONE, NONE)
+
+
+class Login(NamedTuple):
+    """How one user logs in on one listener. `hashed` is None for a login by certificate."""
+
+    listener: str
+    line: Line
+    hashed: str | None
+    rights: Rights
+
+
+class UserConverter:
+    """Reads the password and ACL files of the listeners. Raises ConfigError if a file is unreadable or malformed."""
+
+    def __init__(self, listeners: list[Converted], folder: Path, report: Report) -> None:
+        self._listeners = listeners
+        self._report = report
+        self._passwords: dict[str, dict[str, Password]] = {}
+        self._acls: dict[str, Acl] = {}
+        for one in listeners:
+            if (line := one.source.options.get("password_file")) is not None:
+                self._passwords[one.name] = parse_passwords(read_lines(find_file(line, folder, report), line), report)
+            if (line := one.source.options.get("acl_file")) is not None:
+                self._acls[one.name] = parse_acl(read_lines(find_file(line, folder, report), line), report)
+        self._roles: dict[Rights, str] = {}
+        self._filters: dict[object, str] = {}
+
+    def convert(self) -> UsersDocument | None:
+        """Return the users and roles, or None if every client may do everything."""
+        if all(map(self._is_open, self._listeners)):
+            for one in self._listeners:
+                self._report.add("unsafe", one.source.line, f"everybody who reaches {one.name} may do everything")
+            return None
+        users = {name: self._user(name, logins) for name, logins in self._logins().items()}
+        for acl in self._acls.values():
+            for name, line in acl.user_lines.items():
+                if name not in users:
+                    self._report.add("not converted", line, f"user {name[:64]!r} has no password that was converted")
+        users |= self._anonymous_users(set(users))
+        certificates = self._certificates()
+        if not users and certificates is None:
+            self._report.add("changed", self._listeners[0].source.line, "nobody can log in; run `kittiwake user add`")
+            users["nobody"] = User(role=self._role(NO_ACCESS, ""), disabled=True)
+        roles = {
+            name: Role(publish=rights.publish, receive=rights.receive, limits=LIMITS)
+            for rights, name in self._roles.items()
+        }
+        return UsersDocument(roles, users, certificates=certificates)
+
+    def _is_open(self, listener: Converted) -> bool:
+        is_restricted = listener.name in self._passwords or listener.name in self._acls or listener.source.has_plugin
+        return listener.source.allows_anonymous and not is_restricted and not listener.uses_identity
+
+    def _rights(self, listener: Converted, user: str | None) -> Rights:
+        """Return what a user may do on a listener. `user` is as in `Acl.grants`."""
+        acl = self._acls.get(listener.name)
+        if acl is None:
+            return NO_ACCESS if listener.source.has_plugin else UNRESTRICTED
+        texts = []
+        for access in ("write", "read"):
+            grants = tuple(acl.grants(user, access, client_is_user=listener.source.is_set("use_username_as_clientid")))
+            if grants not in self._filters:
+                self._filters[grants] = role_filter(grants, LIMITS.role_conjunctions, self._report)
+            texts.append(self._filters[grants])
+        return Rights(*texts)
+
+    def _role(self, rights: Rights, wanted: str) -> str:
+        """Return the name of the role with these filters. A new role's name is derived from `wanted`."""
+        if rights not in self._roles:
+            name = {UNRESTRICTED: "unrestricted", NO_ACCESS: "no-access"}.get(rights, wanted)
+            self._roles[rights] = _unused(re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:56], set(self._roles.values()))
+        return self._roles[rights]
+
+    def _logins(self) -> dict[str, list[Login]]:
+        logins: dict[str, list[Login]] = defaultdict(list)
+        by_certificate = [one for one in self._listeners if one.uses_identity]
+        for one in self._listeners:
+            for name, password in ({} if one.uses_identity else self._passwords.get(one.name, {})).items():
+                logins[name].append(Login(one.name, password.line, password.hashed, self._rights(one, name)))
+        # Every listed user needs a certificate login, because the `certificates` section admits only unlisted names.
+        sections = [name for one in by_certificate for name in self._acls.get(one.name, Acl()).users]
+        for name in dict.fromkeys([*logins, *(name for name in sections if not user_name_error(name))]):
+            logins[name] += [Login(one.name, one.source.line, None, self._rights(one, name)) for one in by_certificate]
+        return logins
+
+    def _user(self, name: str, logins: list[Login]) -> User:
+        rights = next((one.rights for one in logins if one.rights not in (UNRESTRICTED, NO_ACCESS)), logins[0].rights)
+        hashed = next((one.hashed for one in logins if one.hashed and one.rights in (rights, UNRESTRICTED)), None)
+        kept = []
+        for one in logins:
+            if one.rights not in (rights, UNRESTRICTED) or one.hashed not in (hashed, None):
+                reason = "its password or ACL differs between listeners"
+                self._report.add("not converted", one.line, f"user {name!r} cannot use {one.listener}: {reason}")
+                continue
+            kept.append(one)
+            if one.rights != rights:
+                self._report.add("changed", one.line, f"the ACL of user {name!r} now also applies on {one.listener}")
+        has_section = any(acl.users.get(name) for acl in self._acls.values())
+        return User(
+            role=self._role(rights, f"acl-{name}" if has_section or "/" in name else "acl-patterns"),
+            secrets=() if hashed is None else (hashed,),
+            certificate=name if any(one.hashed is None for one in kept) else None,
+            listeners=() if len(kept) == len(self._listeners) else tuple(one.listener for one in kept),
+        )
+
+    def _anonymous_users(self, taken: set[str]) -> dict[str, User]:
+        groups: dict[tuple[Rights, bool], list[str]] = defaultdict(list)
+        for one in self._listeners:
+            source = one.source
+            if not source.allows_anonymous or one.uses_identity:
+                continue
+            line = (
+                source.options.get("listener_allow_anonymous") or source.options.get("allow_anonymous") or source.line
+            )
+            if one.name in self._acls and one.name not in self._passwords:
+                reason = "without a password_file, any client could claim any user name"
+                self._report.add("not converted", line, f"{reason}; {one.name} now refuses clients that send a name")
+            if source.is_set("use_username_as_clientid") and not self._is_open(one):
+                continue  # Mosquitto refuses clients without a user name
+            groups[self._rights(one, None), self._is_open(one)].append(one.name)
+            self._report.add("unsafe", line, f"clients connect to {one.name} without a login")
+        users: dict[str, User] = {}
+        for (rights, is_open), names in groups.items():
+            role = self._role(rights, "acl-anonymous")
+            user = User(role=role, anonymous="any-name" if is_open else True, listeners=tuple(names))
+            users[_unused("anonymous", taken | users.keys())] = user
+        return users
+
+    def _certificates(self) -> Certificates | None:
+        found = [(one, self._rights(one, "")) for one in self._listeners if one.uses_identity]
+        if not found:
+            return None
+        rights = found[0][1]
+        for one, other in found:
+            if other != rights:
+                reason = f"its ACL patterns differ from those of {found[0][0].name}"
+                self._report.add("not converted", one.source.line, f"{one.name} admits only listed users: {reason}")
+        names = tuple(one.name for one, other in found if other == rights)
+        return Certificates(role=self._role(rights, "acl-patterns"), listeners=names)
+
+
+def _unused(name: str, taken: set[str]) -> str:
+    candidates = (name if count == 1 else f"{name}-{count}" for count in range(1, len(taken) + 2))
+    return next(one for one in candidates if one not in taken)
