@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -17,9 +16,9 @@ import msgspec
 from cluster.errors import CodecError
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import MqttLink
-from cluster.mqtt.packets import NO_PROPERTIES, Properties, PublishPacket
+from cluster.mqtt.packets import NO_PROPERTIES, PlainQos1, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of
-from cluster.mqtt.plain_delivery import plain_packets
+from cluster.mqtt.plain_delivery import PlainPackets, plain_packets
 from cluster.mqtt.rule_results import result_content, result_topic
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
 from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_matches, topic_of_client
@@ -49,13 +48,17 @@ class Delivering:
 
     def notify(self, frame: Notify) -> None:
         """Deliver the notifications in a frame."""
-        matches = struct.unpack(f"<{len(frame.matches) // 4}I", frame.matches)
-        numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
-        positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * len(matches)
-        plain = self._plain_packets(frame, matches, numbers)
-        if all(plain):
-            self._exchanges.send_plain(positions, b"".join(plain))
+        count = len(frame.matches) // 4
+        positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * count
+        if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
+            plain = PlainPackets([b""] * count)
+        else:
+            plain = plain_packets(frame.payload, frame.matches, frame.numbers, self._subscribing, self._link)
+        if plain.joined:
+            self._exchanges.send_plain(positions, plain.joined)
             return
+        matches = struct.unpack(f"<{count}I", frame.matches)
+        numbers = struct.unpack(f"<{len(frame.numbers) // 4}I", frame.numbers)
         at = first = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
@@ -64,8 +67,11 @@ class Delivering:
         for place, (length, count, run, position, mark, facts) in enumerate(
             zip(lengths, matches, runs, positions, marks, all_facts, strict=True)
         ):
-            if plain[place]:
-                self._exchanges.send_plain((position,), plain[place])
+            packet = plain.packets[place]
+            if type(packet) is PlainQos1 and self._exchanges.has_capacity:
+                self._exchanges.send_plain_qos_1(position, packet)
+            elif type(packet) is bytes and packet:
+                self._exchanges.send_plain((position,), packet)
             else:
                 attributes = _attributes_of(frame.payload[at : at + length])
                 if SHARED_ATTRIBUTE in attributes:
@@ -75,15 +81,6 @@ class Delivering:
                 self._exchanges.send(position, self._packets(publisher, time_us, attributes, own, mark, facts))
             at += length
             first += count
-
-    def _plain_packets(self, frame: Notify, matches: Sequence[int], numbers: tuple[int, ...]) -> Sequence[bytes]:
-        """Encode the simple QoS 0 notifications by the fast path. Return empty bytes for each of the others."""
-        if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
-            return [b""] * len(matches)
-        if len(numbers) != len(matches):
-            ends = zip(matches, accumulate(matches), strict=True)
-            numbers = tuple(numbers[end - 1] if count == 1 else -1 for count, end in ends)
-        return plain_packets(frame.payload, numbers, self._subscribing, self._link)
 
     def notify_valid(self, frame: NotifyValid) -> None:
         """Deliver the retained messages for a new subscription."""

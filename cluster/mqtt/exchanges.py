@@ -19,7 +19,7 @@ import msgspec
 
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
-from cluster.mqtt.packets import PacketType, PublishPacket, PubrelPacket
+from cluster.mqtt.packets import PacketType, PlainQos1, PublishPacket, PubrelPacket
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
 from cluster.wire.mqtt_state import SentMessage
@@ -37,6 +37,8 @@ ALIAS_BYTES = 1 << 20
 
 _ALIAS_OVERHEAD_BYTES = 100
 _COMPLETE = 0
+_PUBACK = PacketType.PUBACK  # looking up an enum member is slow
+_QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
 
@@ -113,7 +115,7 @@ class Exchanges:
 
     @property
     def takes_plain(self) -> bool:
-        """Whether the QoS 0 fast path may be used: there are no topic aliases and no handshakes left to resume."""
+        """Whether the fast encoder may be used: there are no topic aliases and no handshakes left to resume."""
         return not self.aliases_max and not self._earlier
 
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
@@ -121,10 +123,22 @@ class Exchanges:
         self._write_in_order(packets)
         self._done += positions
 
+    @property
+    def has_capacity(self) -> bool:
+        """Whether a new QoS 1 message can be written at once, within the client's Receive Maximum."""
+        return not self._waiting and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS
+
+    def send_plain_qos_1(self, position: int, packet: PlainQos1) -> None:
+        """Send a notification's only packet, which is already encoded. `has_capacity` must be true."""
+        packet_id = self._new_identifier(position)
+        self._in_flight[packet_id] = _OpenNotification(position)
+        self._record(packet_id, SentMessage(position, packet.copy, _PUBACK))
+        self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
+
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
         """Finish an earlier connection's handshakes whose PUBLISH is not resent. QoS 2 still needs a PUBREL."""
         for packet_id in earlier.values():
-            if self._sent[packet_id].due in (PacketType.PUBREC, PacketType.PUBCOMP):
+            if self._sent[packet_id].due in _QOS_2_ANSWERS:
                 notification.unfinished += 1
                 self._in_flight[packet_id] = notification
                 self._release(packet_id)
@@ -142,14 +156,18 @@ class Exchanges:
                     continue
                 left = msgspec.structs.replace(packet.properties, message_expiry_interval=max(expires_s - waited_s, 0))
                 packet = msgspec.structs.replace(packet, properties=left)
-            packet_id = packet.packet_id or self._new_identifier()
+            packet_id = packet.packet_id or self._new_identifier(notification.position)
             self._in_flight[packet_id] = notification
             self._record(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
             if not self.write(msgspec.structs.replace(packet, packet_id=packet_id)):
                 self._complete(packet_id)
 
-    def _new_identifier(self) -> int:
-        self._last_id = self._last_id % IDENTIFIERS + 1
+    def _new_identifier(self, position: int) -> int:
+        """Return a free packet identifier. In a persistent session, the search starts from the queue position.
+
+        A message thus usually keeps its identifier even if a crash has lost the record of it.
+        """
+        self._last_id = (position - 1 if self.is_persistent else self._last_id) % IDENTIFIERS + 1
         while self._last_id in self._sent:
             self._last_id = self._last_id % IDENTIFIERS + 1
         return self._last_id
@@ -211,7 +229,8 @@ class Exchanges:
         notification = self._in_flight.pop(packet_id)
         if self.is_persistent and len(self._sent) <= STORED:
             # The notification can be redelivered until it is settled, and this copy must be skipped then.
-            self._record(packet_id, msgspec.structs.replace(self._sent[packet_id], due=_COMPLETE))
+            sent = self._sent[packet_id]
+            self._record(packet_id, SentMessage(sent.position, sent.copy, _COMPLETE))
             notification.packet_ids.append(packet_id)
         else:
             self._record(packet_id, None)
@@ -233,7 +252,7 @@ class Exchanges:
             self._sent[packet_id] = sent
         if self.is_persistent:
             self._unstored[packet_id] = sent
-            if sent is not None and sent.due in (PacketType.PUBREC, PacketType.PUBCOMP):
+            if sent is not None and sent.due in _QOS_2_ANSWERS:
                 self._blocked.setdefault(0, [])
 
     def flush(self) -> None:

@@ -115,6 +115,15 @@ class PublishPacket(msgspec.Struct, frozen=True, gc=False):
     properties: Properties = NO_PROPERTIES
 
 
+class PlainQos1(msgspec.Struct, frozen=True, gc=False):
+    """An encoded PUBLISH with QoS 1, which lacks only the packet identifier between `head` and `tail`."""
+
+    head: bytes
+    tail: bytes
+    copy: int
+    """Distinguishes several PUBLISH packets for the same notification, as in `SentMessage`."""
+
+
 class PubackPacket(msgspec.Struct, frozen=True):
     """Acknowledges a QoS 1 PUBLISH."""
 

@@ -1,25 +1,28 @@
 """A fast encoder for typical notifications, which handles a whole Notify frame at once.
 
-A notification is *plain* if it has a text payload, no properties and QoS 0, and matches a single subscription. The
-resulting PUBLISH is identical to the one that `delivering.py` and `exchanges.py` would build.
+A notification is *plain* if it has a text payload, no properties and QoS 0 or 1, and matches a single subscription. The
+resulting PUBLISH is identical to the one that `delivering.py` and `exchanges.py` would build. Clients with equal
+subscriptions share the encoded packets.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
 from functools import lru_cache
+from itertools import accumulate
 from typing import Final, TypedDict
+from zlib import crc32
 
 import msgspec
 
 from cluster.errors import CodecError
 from cluster.mqtt.link import MqttLink
-from cluster.mqtt.packets import PacketType, Properties
+from cluster.mqtt.packets import PacketType, PlainQos1, Properties
 from cluster.mqtt.properties import write_properties
 from cluster.mqtt.subscribing import Subscribing
 from cluster.mqtt.topics import is_topic, topic_matches
 from cluster.wire.codec import decode
+from cluster.wire.columns import UINT32, pack, unpack
 from cluster.wire.content import CONTENT, CONTINUED, PLAIN_HEADS
 from cluster.wire.results import SHARED_ATTRIBUTE
 
@@ -31,11 +34,13 @@ _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
 """Decodes only what the fast encoder needs: the content, the topic, and two markers that rule out its use."""
 
-_FIRST_BYTES: dict[tuple[bool, bool] | None, dict[str, int]] = {
-    (wants_qos, keeps_retain): {
-        head: 0x30 | (retain and keeps_retain) for head, (qos, retain) in PLAIN_HEADS.items() if not (qos and wants_qos)
+_FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
+    (granted, keeps_retain): {
+        head: 0x30 | min(qos, granted) << 1 | (retain and keeps_retain)
+        for head, (qos, retain) in PLAIN_HEADS.items()
+        if min(qos, granted) < 2
     }
-    for wants_qos in (False, True)
+    for granted in range(3)
     for keeps_retain in (False, True)
 }
 """The first byte of an outgoing PUBLISH, by subscription options and then by the message's QoS and retain flag."""
@@ -43,67 +48,94 @@ _FIRST_BYTES: dict[tuple[bool, bool] | None, dict[str, int]] = {
 _CACHED_TOPIC_LENGTH = 256
 _array_head = struct.Struct(">BI").pack
 _ARRAY = 0xDD
+_SEVERAL = (1 << 32) - 1
 _short_head = struct.Struct(">BBH").pack
 _long_head = struct.Struct(">BBBH").pack
 
 
-class _PacketForm(msgspec.Struct, frozen=True, gc=False):
-    """The parts that are the same in all PUBLISH packets that the fast encoder builds for one subscription."""
+class _PacketForm(msgspec.Struct, frozen=True, eq=False, gc=False):
+    """The parts that are the same in all PUBLISH packets that the fast encoder builds for one subscription.
 
-    number: int
-    options: tuple[bool, bool] | None = None
-    """(QoS above 0, Retain As Published), or None if the subscription cannot use the fast encoder."""
+    Forms are compared by identity, which is faster. `_shared_form` returns the same object for equal subscriptions.
+    """
+
+    number: int = 0
+    options: tuple[int, bool] | None = None
+    """(maximum QoS, Retain As Published), or None if the subscription cannot use the fast encoder."""
     topic_filter: str = ""
     prefix: str = ""
     """Every topic with this prefix matches the topic filter."""
     echo: bytes = b""
     properties: bytes = b""
+    copy: int = 0
+    """The checksum of `MqttSubscription.copy_name`."""
+
+
+_NO_FORM = _PacketForm()
+_shared_form = lru_cache(maxsize=256)(_PacketForm)
+
+
+class PlainPackets(msgspec.Struct, frozen=True, gc=False):
+    """The fast encoder's result for a batch of notifications."""
+
+    packets: list[bytes | PlainQos1]
+    """The PUBLISH for each notification: bytes for QoS 0, and empty bytes where the fast encoder does not apply."""
+    joined: bytes = b""
+    """All packets as one piece if every notification is plain and has QoS 0; otherwise empty."""
 
 
 def plain_packets(
-    payload: bytes, numbers: tuple[int, ...], subscribing: Subscribing, link: MqttLink
-) -> Sequence[bytes]:
-    """Return the encoded PUBLISH for each notification, or empty bytes where the fast encoder does not apply.
-
-    Args:
-        payload: The concatenated publications.
-        numbers: The matching subscription for each publication; -1 if there are several.
-    """
-    forms = tuple([_form(number, subscribing, link.version) for number in set(numbers)])
-    return _packets(payload, numbers, forms, link.limit)
+    payload: bytes, matches: bytes, numbers: bytes, subscribing: Subscribing, link: MqttLink
+) -> PlainPackets:
+    """Encode a batch of notifications. `payload`, `matches` and `numbers` are the columns of a Notify frame."""
+    if len(numbers) != len(matches):
+        counts, hits = unpack(UINT32, matches), unpack(UINT32, numbers)
+        ends = zip(counts, accumulate(counts), strict=True)
+        numbers = pack(UINT32, [hits[end - 1] if count == 1 else _SEVERAL for count, end in ends])
+    if len(numbers) == 4:
+        return _packets(payload, numbers, link.limit, _form(int.from_bytes(numbers, "little"), subscribing, link))
+    forms = [_form(number, subscribing, link) for number in set(unpack(UINT32, numbers))]
+    return _packets(payload, numbers, link.limit, *forms)
 
 
 @lru_cache(maxsize=8)
-def _packets(payload: bytes, numbers: tuple[int, ...], forms: tuple[_PacketForm, ...], limit: int) -> Sequence[bytes]:
-    """Encode a batch of publications as PUBLISH packets. Clients with equal subscriptions share the cached result."""
+def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) -> PlainPackets:
+    """Encode publications as PUBLISH packets. `numbers` has each publication's one subscription, or _SEVERAL."""
     try:
-        publications = decode(_parts, _array_head(_ARRAY, len(numbers)) + payload)
+        publications = decode(_parts, _array_head(_ARRAY, len(numbers) // 4) + payload)
     except CodecError:
-        return [b""] * len(numbers)
-    by_number = {form.number: (form, _FIRST_BYTES.get(form.options, {})) for form in forms}
+        return PlainPackets([b""] * (len(numbers) // 4))
+    by_number = {form.number: (form, _FIRST_BYTES[form.options]) for form in forms if form is not _NO_FORM}
     longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3
-    packets = []
-    for parts, (form, first_bytes) in zip(publications, map(by_number.__getitem__, numbers), strict=True):
-        packet, text, topic = b"", parts.get(CONTENT), parts.get("topic")
+    packets: list[bytes | PlainQos1] = [b""] * len(publications)
+    of_qos_0 = []
+    for place, (parts, number) in enumerate(zip(publications, unpack(UINT32, numbers), strict=True)):
+        if len(parts) != 2 or number not in by_number:
+            continue
+        (form, first_bytes), text, topic = by_number[number], parts.get(CONTENT), parts.get("topic")
         if (
-            len(parts) == 2
-            and type(text) is str
+            type(text) is str
             and type(topic) is str
             and (first := first_bytes.get(text[:2]))
             and len(topic) <= _CACHED_TOPIC_LENGTH
             and (name := _encoded_topic(topic))
             and (not form.prefix or topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
         ):
-            name = form.echo + name
-            body = name + form.properties + text[2:].encode()
-            size = len(body) + 2
-            if size <= longest:
-                if size < 128:
-                    packet = _short_head(first, size, len(name)) + body
-                else:
-                    packet = _long_head(first, size & 127 | 128, size >> 7, len(name)) + body
-        packets.append(packet)
-    return packets
+            name, rest = form.echo + name, form.properties + text[2:].encode()
+            id_bytes = first & 2  # the bit for QoS 1 has the value 2, which is also the size of a packet identifier
+            size = 2 + len(name) + id_bytes + len(rest)
+            if size > longest:
+                continue
+            if size < 128:
+                head = _short_head(first, size, len(name)) + name
+            else:
+                head = _long_head(first, size & 127 | 128, size >> 7, len(name)) + name
+            if id_bytes:
+                packets[place] = PlainQos1(head, rest, form.copy)
+            else:
+                packets[place] = packet = head + rest
+                of_qos_0.append(packet)
+    return PlainPackets(packets, b"".join(of_qos_0) if len(of_qos_0) == len(packets) else b"")
 
 
 @lru_cache(maxsize=1 << 15)
@@ -112,18 +144,19 @@ def _encoded_topic(topic: str) -> bytes:
     return topic.encode() if is_topic(topic) and topic[0] != "$" else b""
 
 
-def _form(number: int, subscribing: Subscribing, version: int) -> _PacketForm:
+def _form(number: int, subscribing: Subscribing, link: MqttLink) -> _PacketForm:
     held = subscribing.by_number.get(number)
     if held is None or held.options.no_local or subscribing.by_text.get(held.asked.text) is not held:
-        return _PacketForm(number)
+        return _NO_FORM
     form: _PacketForm | None = held.plain_form
     if form is not None:
         return form
-    properties = b"\0" if version == 5 else b""
+    properties = b"\0" if link.version == 5 else b""
     if properties and held.identifier:
         properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)
     topics = held.asked.topic_filter
     prefix = topics[:-1] if topics[-1] == "#" else "#"  # "#" is a prefix of no topic
-    options = held.options.qos > 0, held.options.retain_as_published
-    form = held.plain_form = _PacketForm(number, options, topics, prefix, held.asked.echo.encode(), properties)
+    options = held.options.qos, held.options.retain_as_published
+    copy = crc32(held.copy_name(link.separate_copies).encode())
+    form = held.plain_form = _shared_form(number, options, topics, prefix, held.asked.echo.encode(), properties, copy)
     return form

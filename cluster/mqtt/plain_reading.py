@@ -1,4 +1,4 @@
-"""A fast decoder for a socket read that contains exactly one typical PUBLISH.
+"""A fast decoder for a socket read that contains exactly one typical PUBLISH, or only successful PUBACKs.
 
 A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic, no properties and a short, non-empty
 payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. Those modules handle all
@@ -7,10 +7,12 @@ other reads, including malformed ones.
 
 from __future__ import annotations
 
+import struct
+
 import msgspec
 
 from cluster.mqtt.link import MqttSettings
-from cluster.mqtt.packets import PublishPacket
+from cluster.mqtt.packets import PubackPacket, PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
@@ -22,6 +24,15 @@ _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) 
 """For each first byte of a PUBLISH that the fast decoder accepts: (prefix of the stored payload, QoS, retain flag)."""
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+def plain_pubacks(data: bytes) -> list[PubackPacket]:
+    """Return the packets if `data` consists of whole PUBACKs without a reason code. Otherwise return none."""
+    count, rest = divmod(len(data), 4)
+    if rest or data[::4] != b"\x40" * count or data[1::4] != b"\x02" * count:
+        return []
+    packet_ids = struct.unpack(f">{2 * count}H", data)[1::2]
+    return list(map(PubackPacket, packet_ids)) if all(packet_ids) else []
 
 
 class PlainReader:

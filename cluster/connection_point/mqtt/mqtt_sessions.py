@@ -79,7 +79,10 @@ class MqttSessions:
             self.publish_will(session)
             durable.mqtt = None
         state = durable.mqtt = durable.mqtt or MqttState()
-        self._journal.changed(durable)
+        # Nothing waits for the identifiers of outgoing QoS 1 messages, or for freed ones.
+        self._journal.changed(
+            durable, can_wait=type(frame) is KeepIdentifiers and not (frame.request or frame.received)
+        )
         if isinstance(frame, SetWill):
             session.ends_with_connection = frame.ends_with_connection
             state.will, state.will_delay_s = frame.will, frame.delay_s
@@ -87,7 +90,7 @@ class MqttSessions:
             return
         _update(state.sent, frame.sent)
         _update(state.received, frame.received)
-        if any(one is not None and not one.is_acknowledged for one in frame.received.values()):
+        if frame.received and any(one is not None and not one.is_acknowledged for one in frame.received.values()):
             connection.publishes_after = self._journal.present
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))
