@@ -6,6 +6,7 @@
     waiting_for_credit    queued until the client consumes earlier notifications
     queued                queued because the client is disconnected or not reading, or about to be written
     folded                processed by the subscription's rule, which has not emitted it
+    skipped               not used by the subscription's rule, for example because the reading's time is invalid
     dropped               removed from the client's queue by a policy
     not_matching          the filter does not match
     not_permitted         the filter matches, but the subscriber's user may not receive it
@@ -144,6 +145,9 @@ def _on_its_way(subscriber: Document, notification: Document) -> Verdict:
         case "sent":
             waits = subscriber["sent"] - subscriber["consumed"]
             return Verdict("delivered", f"written to the client's socket; {waits} are not reported as consumed")
+        case "folded" if "skipped" in notification:
+            rule, reason = subscriber["subscription"]["rule"], notification["skipped"]
+            return Verdict("skipped", f"skipped by the rule {rule!r} ({reason}): {notification['detail']}")
         case "folded":
             return Verdict(
                 "folded", f"taken by the rule {subscriber['subscription']['rule']!r}: {notification['detail']}"

@@ -1,8 +1,9 @@
-"""`kittiwake check`: validates a filter and counts its matches in a file. Needs no cluster."""
+"""`kittiwake check`: validates a subscription, and tries its filter and rule on a file. Needs no cluster."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import click
@@ -14,35 +15,57 @@ from actors.commands.options import plural
 from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import show_troubles
 from cluster.errors import FilterError, RejectedError
+from cluster.folding.needs import fit_with_rule
 from cluster.folding.subscription import read_subscription
 from cluster.language import Filter
 from cluster.language.context import Context
-from cluster.language.fitting import Seen, fit_of
+from cluster.language.fitting import Fit, Seen, fit_of
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.source import Publication
+from cluster.timestamps import ORDERS, Order
 
 
-@click.command(short_help="Check a filter, and try it on a file.")
+@click.command(short_help="Check a filter or rule, and try it on a file.")
 @click.argument("filter", metavar="FILTER", callback=expand_area_files)
-@click.option("--against", type=click.Path(), metavar="PATH", help="Count the matches in a file or folder.")
+@click.option("--against", type=click.Path(), metavar="PATH", help="Try FILTER and its rule on a file or folder.")
 @click.option("--format", type=click.Choice(FORMATS), help="The format of PATH. Default: detected from its name.")
+@click.option(
+    "--time-attribute",
+    default="time",
+    show_default=True,
+    metavar="NAME",
+    help="For a rule without `at`: the attribute of PATH that holds the time at which a reading counts as published.",
+)
+@click.option("--dates", type=click.Choice(ORDERS), help="Order of day and month in ambiguous dates.")
 @context_option
 @table_options
 @click.pass_context
 def check(
-    ctx: click.Context, filter: str, against: str | None, format: str | None, context: Context, table: TableOptions
+    ctx: click.Context,
+    filter: str,
+    against: str | None,
+    format: str | None,
+    time_attribute: str,
+    dates: Order | None,
+    context: Context,
+    table: TableOptions,
 ) -> None:
     """Validate FILTER against the default limits of a cluster.
 
     Prints the filter's canonical form, its normal form (the filter matches if any one line is true), its cost, and the
     rule after `then`, if any. If nothing in PATH matches, the attributes that are missing or hold text are listed.
 
-    Exit code 1 if the filter is invalid (a caret marks the position) or if lines of PATH cannot be read.
+    A rule runs on the times recorded in PATH. Its results are printed as JSON lines, followed by the number of readings
+    that the rule skipped for each reason. Periods that are open at the end of PATH are reported too.
+
+    Exit code 1 if the filter is invalid (a caret marks the position), if lines of PATH cannot be read, or if a limit
+    ends the rule.
 
     \b
     kittiwake check 'no2 > 40 and station starts_with "Pza"'
     kittiwake check 'not (no2 <= 40)' --against readings.jsonl
     kittiwake check 'temp is number then when temp > 8 lasting 10m per truck'
+    kittiwake check 'exists truck then silent 5m per truck at time' --against trucks.csv
     """
     try:
         text, rule = read_subscription(filter)
@@ -58,16 +81,33 @@ def check(
         return
     readings = open_readings(against, format, table)
     show_form(readings)
-    counts = count(parsed, readings)
+    counts = count(parsed, readings, sees_all=rule is not None)
     share = f" ({100 * counts.matching / counts.readings:.3g} %)" if counts.readings else ""
     click.echo(f"matches: {counts.matching:,} of {plural(counts.readings, 'reading')}{share}")
-    if not counts.matching:
-        for misfit in fit_of(parsed, counts.seen).misfits:
-            click.echo(str(misfit), err=True)
+    fit = Fit(True, ()) if counts.matching else fit_of(parsed, counts.seen)
+    for misfit in (fit if rule is None else fit_with_rule(fit, rule, counts.seen)).misfits:
+        click.echo(str(misfit), err=True)
     show_troubles(readings.report)
+    has_failed = bool(readings.report.faults or counts.refused)
     for reason, refused in counts.refused.items():
         click.echo(f"{plural(refused, 'reading')} that a cluster refuses: {reason}", err=True)
-    ctx.exit(1 if readings.report.faults or counts.refused else 0)
+    if rule is not None and counts.readings:
+        from actors.commands.rule_trial import recorded_times, try_rule  # slow to import
+
+        accepted = AcceptedReadings(readings)
+        times = None if rule.at is not None else recorded_times(accepted, time_attribute, dates)
+        has_failed |= not try_rule(parsed, rule, accepted, times, context)
+    ctx.exit(1 if has_failed else 0)
+
+
+@dataclass(slots=True)
+class AcceptedReadings:
+    """The readings of a source that a cluster with default limits would accept. Can be iterated repeatedly."""
+
+    readings: Readings
+
+    def __iter__(self) -> Iterator[Publication]:
+        return (reading for reading in self.readings if _is_small(reading) or not _refusal(reading))
 
 
 @dataclass(slots=True)
@@ -77,10 +117,10 @@ class FilterCounts:
     matching: int = 0
     refused: Counter[str] = field(default_factory=Counter)
     seen: Seen = field(default_factory=Seen)
-    """Attributes of the readings before the first match, used to explain why nothing matches."""
+    """Attributes of the readings before the first match or, for a rule, of all readings. They reveal typos."""
 
 
-def count(filter: Filter, readings: Readings) -> FilterCounts:
+def count(filter: Filter, readings: Readings, *, sees_all: bool = False) -> FilterCounts:
     """Count the readings that the filter matches, skipping those that a cluster would reject."""
     counts = FilterCounts()
     for reading in readings:
@@ -89,9 +129,8 @@ def count(filter: Filter, readings: Readings) -> FilterCounts:
             counts.refused[reason] += 1
             continue
         counts.readings += 1
-        if filter.matches(reading):
-            counts.matching += 1
-        elif not counts.matching:
+        counts.matching += filter.matches(reading)
+        if sees_all or not counts.matching:
             counts.seen.add(reading)
     return counts
 

@@ -65,7 +65,7 @@ class EventTime:
         self._is_ordered = query.ordered
         self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock
         self._is_stateless = query.rule == "only" and self._reach_us == NEVER
-        self._buffers = query.ordered or (self._late_us > 0 and not self._is_periodic)
+        self._buffers = query.ordered or (self._late_us > 0 and not (self._is_periodic and self._reach_us))
         self._watches_gaps = query.rule in ("when", "silent")
         self.clocks: dict[Key, KeyClock] = {}
         self._waiting: dict[Key, list[Buffered]] = {}
@@ -107,7 +107,8 @@ class EventTime:
         is_future = at_us > max(wall_us, expected_us) + SKEW_US
         is_stale = (self._rule.period_end(at_us) - 1 if self._is_periodic else at_us) < clock.done_us
         if is_future or (is_stale and not self._is_stateless):
-            if clock.confirms(own_us, now_us):
+            is_implausible = is_future or at_us < clock.newest_us - self._late_us or self._is_periodic
+            if is_implausible and clock.confirms(own_us, now_us):
                 clock.shift_us, clock.suspect = expected_us - own_us, None
                 return expected_us
             if is_future:
@@ -141,7 +142,7 @@ class EventTime:
         elif clock.origin == OWN and self._watches_gaps:
             leap_us = at_us - clock.expected_us(now_us)
             was_set = clock.newest_us < EARLIEST_US <= at_us or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
-            if leap_us > JITTER_US and was_set:
+            if leap_us > self._late_us + JITTER_US and was_set:
                 results = self._advance(key, clock, clock.newest_us)
                 clock.gap = clock.newest_us, leap_us
                 if key in self._table.rows and self._rule.postpone(self._table.rows[key], leap_us):
@@ -165,8 +166,9 @@ class EventTime:
         """Buffer a reading until the watermark reaches it, or process it now."""
         watermark_us = clock.newest_us - self._late_us
         is_newest = at_us == clock.newest_us
-        if is_newest and now_us - clock.arrived_us > SKEW_US and not (self._is_periodic or self._is_stateless):
-            at_us = clock.expected_us(now_us)  # the device's clock has stopped
+        has_stopped = is_newest and now_us - clock.arrived_us > self._late_us + SKEW_US
+        if has_stopped and not (self._is_periodic or self._is_stateless):
+            at_us = clock.expected_us(now_us)
             watermark_us = at_us - self._late_us
         results: list[RuleResult] = []
         if not self._buffers or at_us < watermark_us:
@@ -222,8 +224,11 @@ class EventTime:
 
     def advance(self, key: Key, now_us: int) -> list[RuleResult]:
         """Process what the watermark of an idle key has reached at the rule time `now_us`."""
-        clock = self.clocks[key]
-        results = self._advance(key, clock, clock.expected_us(now_us) - self._late_us)
+        return self.flush(key, self.clocks[key].expected_us(now_us) - self._late_us)
+
+    def flush(self, key: Key, until_us: int) -> list[RuleResult]:
+        """Process the key's buffered readings and timers up to the event time `until_us`."""
+        results = self._advance(key, self.clocks[key], until_us)
         self._settle(key)
         return results
 

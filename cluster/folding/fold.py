@@ -277,6 +277,11 @@ class Fold:
         if self._event_time is not None:
             self._skew_us += max(until_us - self.due_us, 0)
 
+    def flush(self, key: Key, until_us: int) -> list[RuleResult]:
+        """For a rule with `at`: process a key's buffered readings and timers up to an event time, without waiting."""
+        assert self._event_time is not None, "only a rule with `at` has event time"
+        return self._numbered(self._event_time.flush(key, until_us))
+
     def _next_waiting(self) -> list[RuleResult]:
         own_us, _, _, _, arrival, key = heappop(self._waiting)
         if self.table.changes is not None:

@@ -1,4 +1,4 @@
-"""Answers a client's request to check its filter against the attribute names and types of recent publications.
+"""Answers a client's request to check its filter and rule against the attribute names and types of recent publications.
 
 The attribute statistics come from the coordinator, and are cached for FRESH_MS so that many clients share one request.
 A client receives only the verdict on its own filter. Users with a restricted receive permission are refused, because
@@ -14,6 +14,8 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.folding.needs import fit_with_rule
+from cluster.folding.query import Query
 from cluster.language import Seen, decode_normal, encode_normal, fit_of
 from cluster.language.normal import NOTHING
 from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
@@ -36,8 +38,8 @@ class FilterChecker:
         self._clock = clock
         self._table = table
         self._out = out
-        self._waiting: list[tuple[Session, int | None, int, bytes]] = []
-        """Unanswered requests: (session, connection, request id, normal form)."""
+        self._waiting: list[tuple[Session, int | None, int, bytes, Query | None]] = []
+        """Unanswered requests: (session, connection, request id, normal form, rule)."""
         self._seen = Seen()
         """The cached attribute statistics, received at `_seen_ms`."""
         self._seen_ms: int | None = None
@@ -67,7 +69,8 @@ class FilterChecker:
             reason = f"subscription {frame.number} gets the results of a shared rule, and no readings"
             self._out.write(session, frames.Refused(frame.request, "unknown", reason, None, None))
             return CHECK_US
-        self._waiting.append((session, session.connection, frame.request, form))
+        rule = session.folds[frame.number].query if frame.number in session.folds else None
+        self._waiting.append((session, session.connection, frame.request, form, rule))
         if self._seen_ms is not None and self._clock.now_ms - self._seen_ms <= FRESH_MS:
             self._answer()
         elif self._asked_ms is None:
@@ -91,11 +94,13 @@ class FilterChecker:
 
     def _answer(self) -> None:
         waiting, self._waiting = self._waiting[:ANSWERED_AT_ONCE], self._waiting[ANSWERED_AT_ONCE:]
-        for session, connection, request, form in waiting:
+        for session, connection, request, form, rule in waiting:
             open_now = None if connection is None else self._table.connections.get(connection)
             if open_now is None or open_now.session is not session:
                 continue
             fit = fit_of(decode_normal(form), self._seen)
+            if rule is not None:
+                fit = fit_with_rule(fit, rule, self._seen)
             misfits = [
                 (one.attribute, one.readings, one.having, list(one.found), list(one.wanted), one.alike)
                 for one in fit.misfits

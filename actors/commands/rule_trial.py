@@ -1,0 +1,99 @@
+"""Tries a rule on a file of readings for `kittiwake check --against`, and prints its results and skipped readings."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import click
+import msgspec
+
+from actors.commands.failures import CommandFailure
+from actors.commands.options import plural
+from cluster.config import FoldingSettings
+from cluster.errors import RefusedError
+from cluster.folding.keys import key_values
+from cluster.folding.lexer import SECOND
+from cluster.folding.query import Query
+from cluster.folding.rows import FoldBudget, FoldLimits, RuleResult
+from cluster.folding.trial import Trial
+from cluster.language import Filter
+from cluster.language.context import Context
+from cluster.readings.ordering import by_time
+from cluster.readings.source import Publication, ReadingsError
+from cluster.readings.times import Times, survey_times
+from cluster.timestamps import Order
+
+PRINTABLE_US = 6 * 10**16
+"""Times further than this from 1970 are printed as this limit, because `datetime` cannot hold them all."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def recorded_times(readings: Iterable[Publication], attribute: str, dates: Order | None) -> Times | None:
+    """Return the format and range of the readings' times, or None after a warning if they have no time attribute."""
+    if any(attribute in reading for reading in readings):
+        try:
+            return survey_times(readings, attribute, dates)
+        except ReadingsError as error:
+            raise CommandFailure(str(error).replace("--speed", "the rule")) from error
+    click.echo(f"no reading has {attribute}, so all readings count as published now; see --time-attribute", err=True)
+    return None
+
+
+def try_rule(
+    filter: Filter, rule: Query, readings: Iterable[Publication], times: Times | None, context: Context
+) -> bool:
+    """Print the rule's results, and how many readings it skipped. Return False if a default limit ended the rule.
+
+    Args:
+        times: The times at which the readings count as published; None for a rule with `at`.
+    """
+    since_us = time.time_ns() // 1000
+    if times is not None:
+        since_us = round(min(at for at in map(times.at, readings) if at is not None) * SECOND)
+        readings = readings if times.ascending else by_time(readings, times.at)
+    defaults = FoldingSettings()
+    limits = FoldLimits(defaults.keys, defaults.parts, defaults.forget_s * SECOND)
+    trial = Trial(rule, since_us, limits, FoldBudget(defaults.client_keys, defaults.client_bytes), context)
+    untimed, failure = 0, ""
+    try:
+        for reading in readings:
+            at = None if times is None else times.at(reading)
+            if at is not None:
+                _print(trial.wait_until(round(at * SECOND)))
+            if filter.matches(reading):
+                untimed += times is not None and at is None
+                _print(trial.take(dict(reading)))
+        _print(trial.finish())
+    except RefusedError as error:
+        failure = error.reason
+    click.echo(f"results: {trial.fold.emitted:,}")
+    for reason, count, detail in trial.fold.skips.take():
+        click.echo(f"skipped: {plural(count, 'reading')} ({reason}); the last one: {detail}")
+    if untimed:
+        click.echo(f"{plural(untimed, 'reading')} without a valid time got the time of the reading before", err=True)
+    if failure:
+        click.echo(f"a cluster with default limits would end the rule here: {failure}", err=True)
+    return not failure
+
+
+def _print(results: list[RuleResult]) -> None:
+    """Print each result as a JSON line like those of `kittiwake sub`, with its time in UTC as an extra member."""
+    for one in results:
+        key = None if one.key is None else key_values(one.key)
+        line: dict[str, Any] = {
+            "time": (_EPOCH + timedelta(microseconds=min(max(one.at_us, -PRINTABLE_US), PRINTABLE_US)))
+            .isoformat()
+            .replace("+00:00", "Z"),
+            "what": one.what,
+            "per": key[0] if key is not None and len(key) == 1 else key,
+            "at": one.at_us / SECOND,
+            "since": one.since_us / SECOND or None,
+            "rank": one.rank or None,
+            "late": one.late or None,
+            "attributes": one.values or {} if one.arrival is None else msgspec.msgpack.decode(one.arrival.payload),
+        }
+        click.echo(msgspec.json.encode({name: value for name, value in line.items() if value is not None}))
