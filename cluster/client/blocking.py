@@ -356,6 +356,11 @@ class BlockingStream(Generic[StreamT]):
         return self._stream.dropped
 
     @property
+    def skipped(self) -> Mapping[str, int]:
+        """The number of readings that this stream's rules could not use, by reason; see `Stream.skipped`."""
+        return self._stream.skipped
+
+    @property
     def closed(self) -> bool:
         """Whether the stream has ended. It may still have queued notifications."""
         return self._stream.closed

@@ -73,6 +73,15 @@ class Stream(abc.ABC):
         return MappingProxyType(self._inbox.dropped)
 
     @property
+    def skipped(self) -> Mapping[str, int]:
+        """A live view of the number of readings that this stream's rules could not use, by reason, such as "no_time".
+
+        The broker reports a reason at once and then at growing intervals, so the counts can lag by up to an hour. Each
+        report is also logged as a warning.
+        """
+        return MappingProxyType(self._inbox.skipped)
+
+    @property
     def closed(self) -> bool:
         """Whether the stream has ended. It may still have queued notifications."""
         return self._end is not None

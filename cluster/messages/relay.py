@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from cluster.messages.base import Message
 from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
 from cluster.messages.handover import AboutSession
 from cluster.messages.valid import AboutValid
 
-Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics
+
+class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=50, gc=False):
+    """A notice for the subscribers of the shared rule `name`. The other fields are those of the Skipped frame."""
+
+    name: str
+    reason: str
+    count: int
+    detail: str
+    rule: str
+    has_used: bool
+
+
+Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | SharedRuleSkipped
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):

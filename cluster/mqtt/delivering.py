@@ -19,12 +19,12 @@ from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, PlainQos1, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of
 from cluster.mqtt.plain_delivery import PlainPackets, plain_packets
-from cluster.mqtt.rule_results import result_content, result_topic
+from cluster.mqtt.rule_results import result_content, result_topic, skip_notice
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
 from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_matches, topic_of_client
 from cluster.wire.codec import decode
 from cluster.wire.content import Content, take_content
-from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid
+from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid, Skipped
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
 
 RECEIVE_WINDOW = 1000
@@ -96,6 +96,15 @@ class Delivering:
             at += length
         if frame.last:
             self._subscribing.given(frame.number)
+
+    def skipped(self, frame: Skipped) -> None:
+        """Deliver a notice about the readings that a subscription's rule has skipped, with QoS 0."""
+        held = self._subscribing.by_number.get(frame.number)
+        notice = None if held is None else skip_notice(frame, held.asked.topic_filter)
+        if held is not None and notice is not None:
+            topic, payload = notice
+            properties = self._properties(Content(content_type="application/json"), None, [held])
+            self._exchanges.write(PublishPacket(held.asked.echo + topic, payload, 0, properties=properties))
 
     def _packets(
         self,

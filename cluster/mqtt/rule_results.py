@@ -12,7 +12,7 @@ import msgspec
 
 from cluster.mqtt.topics import topic_matches
 from cluster.wire.content import Content
-from cluster.wire.frames import Facts
+from cluster.wire.frames import Facts, Skipped
 
 _READINGS = ("reading", "urgent")
 _FACTS = frozenset(("$what", "$per", "$at", "$since", "$rank", "$late", "$initial", "$number"))
@@ -44,6 +44,21 @@ def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
     if topic and ((facts.what in _READINGS and not facts.rank) or topic_matches(topic_filter, topic)):
         return topic
     return topic_filter.replace("+", facts.what).replace("#", facts.what)
+
+
+def skip_notice(frame: Skipped, topic_filter: str) -> tuple[str, bytes] | None:
+    """Return the topic and payload of a notice about skipped readings, or None if the notice would do harm.
+
+    MQTT has no channel besides messages. So a notice is withheld where it could be mistaken for a reading, and where it
+    is routine: a topic filter often matches messages that are not meant for a rule which otherwise works.
+    """
+    topic = topic_filter.replace("+", "skipped").replace("#", "skipped")
+    if topic == topic_filter and frame.rule in ("at_most", "every", "only"):
+        return None
+    if frame.has_used and frame.reason in ("no_key", "no_value"):
+        return None
+    notice = {"what": "skipped", "reason": frame.reason, "count": frame.count, "detail": frame.detail}
+    return topic, msgspec.json.encode(notice)
 
 
 def property_text(value: object) -> str:

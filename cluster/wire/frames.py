@@ -13,6 +13,7 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
                                      <-   Done | Refused
                                      <-   Notify                    a batch of notifications
                                      <-   NotifyValid               retained publications for a new subscription
+                                     <-   Skipped                   a rule could not use some readings
     Consumed(count)                  ->                             cumulative; grants delivery credit
     Settle                           ->                             durable sessions: acknowledge single notifications
                                      <-   Ping                      an unresponsive client is disconnected
@@ -120,6 +121,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the client can decode the results of shared rules (`results.py`)."""
     reports_handed: bool = False
     """Whether the client reports which notifications reached the application. Only those count for `max_deliver`."""
+    skips: bool = False
+    """Whether the client can decode the Skipped frame."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -540,6 +543,31 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     """uint64 positions of dropped notifications that were sent but not acknowledged. They are not redelivered."""
 
 
+class Skipped(Frame, frozen=True, array_like=True, tag=77, gc=False):
+    """Reports the readings that a subscription's rule has skipped for one reason since the previous such frame.
+
+    It is sent at most once a minute per subscription and reason, and only to a client that set `Hello.skips`.
+    """
+
+    number: int
+    """The subscription's number."""
+    reason: str
+    """Why the rule skipped them: no_key, no_time, no_value, future, late or full."""
+    count: int
+    """The number of skipped readings."""
+    detail: str
+    """Explains why the rule skipped the latest of the readings."""
+    rule: str
+    """The kind of rule, such as `when`."""
+    has_used: bool
+    """Whether the rule has used any reading since it was started or restored."""
+
+    @property
+    def text(self) -> str:
+        """The notice as a line for a log."""
+        return f"the rule skipped {self.count:,} reading{'s' * (self.count != 1)} ({self.reason}): {self.detail}"
+
+
 class Ping(Frame, frozen=True, array_like=True, tag=71, gc=False):
     """The broker's liveness check, which the client must answer with a Pong frame."""
 
@@ -733,6 +761,7 @@ ServerFrame = (
     | Notify
     | NotifyValid
     | Dropped
+    | Skipped
     | Ping
     | Bye
     | Move

@@ -87,6 +87,8 @@ def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
             return Way("consumed", "waiting", "It was sent to the client, which has not reported it as consumed yet.")
         case "dropped":
             return Way("queued", "ended", f"It was dropped from the client's queue by the policy {trace['reason']}.")
+        case "folded" if "skipped" in trace:
+            return Way("queued", "ended", f"The subscription's rule skipped it: {trace['detail']}.")
         case "folded":
             return Way(
                 "queued", "ended", f"The subscription's rule took it, and no result is recorded: {trace['detail']}."

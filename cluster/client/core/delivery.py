@@ -37,7 +37,7 @@ from cluster.client.core.positions import Positions
 from cluster.client.core.served import Served, ServedInContext
 from cluster.errors import CodecError, KittiwakeError, RefusedError
 from cluster.wire.codec import decode
-from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyValid
+from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyValid, Skipped
 from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
@@ -334,6 +334,11 @@ class Delivery:
             inbox = self._inboxes.get(number)
             if inbox is not None:
                 inbox.dropped[frame.reason] += count
+
+    def skip(self, frame: Skipped) -> None:
+        inbox = self._inboxes.get(frame.number)
+        if inbox is not None:
+            inbox.skipped[frame.reason] += frame.count
 
     def notify(self, frame: Notify) -> set[Inbox]:
         """Dispatch a frame's notifications, and return the inboxes that received any.

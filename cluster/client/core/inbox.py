@@ -18,6 +18,7 @@ class Inbox:
     Attributes:
         queue: The stream pops notifications from the left and passes them to `Delivery.took`.
         dropped: The number of dropped notifications, by reason.
+        skipped: The number of readings that the rules of the stream's subscriptions have skipped, by reason.
         numbers: The stream's subscription numbers, maintained by `Delivery`.
         attribute: The key attribute of a `latest_per_key` policy.
         aside: Whether the stream is set aside as unread, and so uses no shared credit (`unread.py`).
@@ -43,12 +44,13 @@ class Inbox:
             "patience",
             "policy",
         ),
-        *("queue", "returned", "warned", "was_read"),
+        *("queue", "returned", "skipped", "warned", "was_read"),
     )
 
     def __init__(self, policy: str = BLOCK) -> None:
         self.queue: deque[Notification] = deque()
         self.dropped: Counter[str] = Counter()
+        self.skipped: Counter[str] = Counter()
         self.numbers: set[int] = set()
         self.closed = False
         try:

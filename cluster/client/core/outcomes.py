@@ -45,7 +45,7 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class Warned:
-    """The broker opened a subscription, but warns that it will not receive everything that it asks for."""
+    """The broker warns that a subscription does not receive everything that it asks for, or skips readings."""
 
     number: int
     warning: str

@@ -61,6 +61,7 @@ from cluster.wire.frames import (
     Refused,
     RenewToken,
     ServerFrame,
+    Skipped,
     TokenRenewed,
     Welcome,
 )
@@ -156,7 +157,15 @@ class ClientProtocol:
         window = self.delivery.connecting()
         self._greeted = None
         hello = Hello(
-            VERSION, self._asked_id, self.instance, window, user=user, password=password, folds=True, shared_rules=True
+            VERSION,
+            self._asked_id,
+            self.instance,
+            window,
+            user=user,
+            password=password,
+            folds=True,
+            shared_rules=True,
+            skips=True,
         )
         if self.durable is not None:
             hello = msgspec.structs.replace(
@@ -306,6 +315,9 @@ class ClientProtocol:
                 outcomes.append(Moving(frame.addresses))
         elif isinstance(frame, Dropped):
             self.delivery.drop(frame)
+        elif isinstance(frame, Skipped):
+            self.delivery.skip(frame)
+            outcomes.append(Warned(frame.number, frame.text))
         elif isinstance(frame, TokenRenewed):
             outcomes.append(frame)
         else:

@@ -156,6 +156,7 @@ class Login:
         session.instance = hello.instance
         session.knows_folds = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules
+        session.rules.takes_notices = hello.skips
         session.guest = connection.guest
         connection.session = session
         self._receive_permissions.hold(session, connection.permission)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
@@ -58,6 +58,17 @@ class Backlog:
         self.first += 1
         self._budget.add(0, -size_of(arrival))
         return arrival
+
+
+@dataclass(slots=True)
+class SkipNotice:
+    """The next notice about the readings that one rule has skipped for one reason."""
+
+    count: int = 0
+    detail: str = ""
+    due_ms: int = 0
+    """The earliest time at which the notice may be sent, on the monotonic clock."""
+    interval_ms: int = 0
 
 
 class FoldStatus(msgspec.Struct, array_like=True):
@@ -124,6 +135,10 @@ class FoldedSubscription(Generic[SessionT]):
     """When this rule's next timer is due, in microseconds. Timer heap entries with another time are stale."""
     recorder: FoldRecorder | None = None
     saved_status: bytes = b""
+    notices: dict[str, SkipNotice] = field(default_factory=dict)
+    """The next notice for each reason to skip readings."""
+    has_used: bool = False
+    """Whether the rule has used any reading in this process."""
 
     def status(self) -> FoldStatus:
         initial = self.session.subscriptions.serving.get(self.number)
@@ -157,6 +172,7 @@ class FoldedSubscription(Generic[SessionT]):
         """Log the key under which the rule has processed a reading, or why it skipped the reading, for `explain`."""
         place = self.session.key, self.number, arrival.publisher, arrival.sequence, arrival.time_us, outcome
         self.taken.append(place)
+        self.has_used = self.has_used or type(outcome) is not Skip
 
     def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, Skip | str] | None:
         """For `kittiwake why`: return when a reading was accepted, and either why the rule skipped it or a description

@@ -27,6 +27,8 @@ class SessionRules:
 
     receives: str | None = None
     """The receive permission under which the rule state was built."""
+    takes_notices: bool = False
+    """Whether the connected client can decode notices about skipped readings. Also set for a durable session."""
     coming: ComingState | None = None
     """The incoming rule state, while the client is migrating here."""
     taken_before: Sequences = field(default_factory=dict)

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cluster.connection_point.delivery.queue.outbox import REASONS
+from cluster.folding import skips
 
 Counters = dict[str, int]
 
 DROPPED_FOR = {reason: f"dropped_{reason.removeprefix('drop_')}" for reason in REASONS}
 """The counter name for each reason to drop a notification. The counter `dropped` is their sum."""
+SKIPPED_FOR = {reason: f"rule_skipped_{reason}" for reason in skips.REASONS}
+"""The counter name for each reason why a rule skips a reading. The counter `rule_skipped` is their sum."""
 LOGINS_FOR = {
     outcome: f"logins_{outcome}" for outcome in ("accepted", "wrong", "expired", "client_id", "too_many", "unavailable")
 }
@@ -24,7 +27,7 @@ def new_counters() -> Counters:
             *("dropped_quota", "redelivered", "dead_letters", *LOGINS_FOR.values()),
             *("refused_publish", "refused_receive", "refused_subscriptions", "refused_valid"),
             *("throttled_publish_us", "throttled_filters_us"),
-            *("folded", "told", "told_late", "fold_restarts"),
+            *("folded", "told", "told_late", "fold_restarts", "rule_skipped", *SKIPPED_FOR.values()),
         ),
         0,
     )
