@@ -40,7 +40,7 @@ TEXT_BYTES: Final = 4096
 """Maximum size of a named rule and its filter. Every change sends all definitions to every connection point."""
 MAX_SOURCES: Final = 16
 UNRESTRICTED: Final = "all"
-NOTICES: Final = ("restarted", "full", "ended")
+NOTICES: Final = ("restarted", "full", "forgotten", "retired", "ended")
 """Result types that report a named rule's own status. Rules that consume its results do not receive these."""
 
 _SHARED_BYTES = SHARED_ATTRIBUTE.encode()

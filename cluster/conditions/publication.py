@@ -6,6 +6,7 @@ Results are retained so that a new subscriber learns the current state:
     silent, back    the latest per key, separately from entered and left
     top             each emitted reading until it leaves the window; with `distinct` or `latest`, the latest per value
     every           the latest per value of `latest`
+    retired         replaces the retained result that its attribute `state` names
     others          the latest per key
 
 Results for keys that the rule can evict expire after `folding.forget_s`, so that abandoned keys do not accumulate.
@@ -121,7 +122,7 @@ class ResultWriter:
 
     def _valid_for_ms(self, facts: Facts, accepted_us: int, now_us: int) -> int:
         query = self._query
-        if facts.what in STATE_NOTICES:
+        if facts.what in (*STATE_NOTICES, "forgotten"):
             return 0
         if facts.what == "entered" or (facts.what == "silent" and query.expect is not None):
             return UNTIL_UNPUBLISHED
@@ -132,6 +133,10 @@ class ResultWriter:
 
     def _replacing_key(self, facts: Facts, own: dict[str, Any]) -> str:
         query, what = self._query, REPLACES.get(facts.what, facts.what)
+        if what == "retired":
+            if "state" not in own:
+                return ""  # the device was only counted by `how_many`
+            what = own["state"]
         if query.top is not None and what == "entered":
             what = "reading"  # a device that has left a ranking replaces its ranked reading
         if query.top is not None and (query.distinct or query.latest) is None and what == "reading":

@@ -15,6 +15,7 @@ a condition can start or end without a reading. It is then evaluated with the at
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -33,6 +34,7 @@ from cluster.folding.rows import (
 )
 from cluster.folding.windows import NEVER, Accumulator
 from cluster.language.context import Context
+from cluster.language.tree import Scalar
 
 OFF, PENDING, ON, ENDING = range(4)
 
@@ -133,6 +135,13 @@ class ConditionRule(ExpressionRule):
         row.state_us += by_us
         row.due_us = min(row.state_us, self._memory.next_us(row.memory))
         return True
+
+    def retire(self, row: ConditionRow, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
+        """Stop counting a device in `how_many`, and evaluate the condition without it."""
+        results = super().retire(row, device, at_us)
+        if results is None or row.newest is None:
+            return results
+        return results + self._evaluate(row, _attributes(row.newest.payload), at_us)
 
     def is_empty(self, row: ConditionRow) -> bool:
         return row.state == OFF and not self._memory.used

@@ -29,7 +29,7 @@ from cluster.folding.needs import SKEW_US, reach_us
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, RuleResult, seconds_text, size_of
 from cluster.folding.skips import value_text
-from cluster.folding.table import RowTable
+from cluster.folding.table import LARGE_FILL, RowTable
 from cluster.folding.windows import NEVER
 from cluster.timestamps import unambiguous_seconds_at
 
@@ -177,9 +177,11 @@ class EventTime:
             self.buffer(key, at_us, arrival, is_usable)
             if not self._is_ordered and (self._is_stateless or (is_newest and self._is_urgent(key, attributes))):
                 results += self._advance(key, clock, at_us)
-            while key in self._waiting and not self._table.budget.has_capacity:
-                results += self._release(key, clock)
-        return results + self._advance(key, clock, watermark_us)
+        results += self._advance(key, clock, watermark_us)
+        if key in self._waiting and self._table.buffer_overflows(self.buffered(key)):
+            results += self._table.report_overflow(key, arrival, at_us)
+            results += self._release(key, clock)
+        return results
 
     def _is_urgent(self, key: Key, attributes: dict[str, Any]) -> bool:
         return self._rule.is_urgent(self._table.rows.get(key), attributes)
@@ -329,7 +331,7 @@ class EventTime:
             self._spare[key] = None
 
     def _trim(self) -> None:
-        while self._spare and (len(self._spare) >= self._table.limits.keys or not self._table.budget.has_capacity):
+        while self._spare and (len(self._spare) >= self._table.limits.keys or self._table.budget.fill >= LARGE_FILL):
             self.remove(next(iter(self._spare)))
 
     def _changed(self, key: Key) -> None:

@@ -20,6 +20,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from heapq import heapify, heappop, heappush
+from itertools import chain
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -27,7 +29,7 @@ import msgspec
 from cluster.errors import RefusedError
 from cluster.folding.clocks import ASSUMED, KeyClock
 from cluster.folding.condition import ConditionRule
-from cluster.folding.event_time import EventTime, timestamp_us
+from cluster.folding.event_time import BUFFERED_SIZE, EventTime, timestamp_us
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.folding.only import OnlyRule
@@ -35,7 +37,7 @@ from cluster.folding.periods import PeriodRule
 from cluster.folding.query import Query
 from cluster.folding.quota import QuotaRule
 from cluster.folding.report import ReportRule, RunningReportRule
-from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, RuleResult
+from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, RuleResult, size_of
 from cluster.folding.silence import SilenceRule, WatchedConditionRule
 from cluster.folding.skips import REASONS, clears_retained, value_text
 from cluster.folding.spans import Months, Readings
@@ -43,6 +45,7 @@ from cluster.folding.table import AnyRow, RowStep, RowTable
 from cluster.folding.top import TopRule
 from cluster.folding.windows import NEVER
 from cluster.language.context import NO_CONTEXT, Context
+from cluster.language.tree import Scalar
 
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
@@ -190,11 +193,25 @@ class Fold:
         is_late = own_us < self.clock_us
         if is_late or not self.query.ordered:
             return self._fold(key, own_us, arrival, attributes, is_late)
-        heappush(self._waiting, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
+        self._buffer(key, own_us, arrival)
         if self.table.changes is not None:
             self.table.changes.waiting[arrival] = own_us
         # If the buffer is full, process the oldest reading early instead of dropping it.
-        return self._next_waiting() if len(self._waiting) > self.limits.parts else []
+        if len(self._waiting) > self.limits.parts:
+            return self.table.report_overflow(key, arrival, own_us, "folding.parts") + self._next_waiting()
+        if self.table.buffer_overflows(len(self._waiting)):
+            return self.table.report_overflow(key, arrival, own_us) + self._next_waiting()
+        return []
+
+    def _buffer(self, key: Key, own_us: int, arrival: Arrival) -> None:
+        heappush(self._waiting, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
+        self.table.charge(BUFFERED_SIZE + size_of(arrival) + key.__sizeof__())
+
+    def _unbuffer(self, key: Key, arrival: Arrival) -> None:
+        """Account for a reading that has been taken out of the reorder buffer."""
+        self.table.charge(-BUFFERED_SIZE - size_of(arrival) - key.__sizeof__())
+        if self.table.changes is not None:
+            self.table.changes.waiting[arrival] = None
 
     def time_of(self, arrival: Arrival) -> int:
         """Return the time by which the rule orders a reading: its timestamp with `at`, else its acceptance time."""
@@ -234,7 +251,7 @@ class Fold:
         results += self._fire(clock_us)
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
-            self._evict_idle(clock_us)
+            results += self._evict_idle(clock_us)
         return self._numbered(results)
 
     @property
@@ -284,8 +301,7 @@ class Fold:
 
     def _next_waiting(self) -> list[RuleResult]:
         own_us, _, _, _, arrival, key = heappop(self._waiting)
-        if self.table.changes is not None:
-            self.table.changes.waiting[arrival] = None
+        self._unbuffer(key, arrival)
         return self._fire(own_us) + self._fold(key, own_us, arrival, _attributes.decode(arrival.payload), False)
 
     def _fire(self, until_us: int) -> list[RuleResult]:
@@ -331,18 +347,64 @@ class Fold:
                 self._timers = [(due_us, key) for key, due_us in self._scheduled.items()]
                 heapify(self._timers)
 
-    def _evict_idle(self, clock_us: int) -> None:
-        """Evict the keys that have been idle for `limits.forget_us` and have no pending timer."""
+    def _evict_idle(self, clock_us: int) -> list[RuleResult]:
+        """Evict the keys that have been idle for `limits.forget_us`, have no timer, and whose windows are empty.
+
+        State that never expires, such as a last value or a total, is evicted only when space is short, with a notice.
+        """
         self._sweep_us = clock_us + self.limits.forget_us // 8
         if self._event_time is None:
             active = [(key, row.time_us) for key, row in self.rows.items()]
         else:
             active = [(key, clock.arrived_us) for key, clock in self.clocks.items()]
-        for key, active_us in active:
-            if active_us <= clock_us - self.limits.forget_us and self._due_of(key) == NEVER:
-                row = self.rows.get(key)
-                if row is None or self._rule.is_evictable(row):
-                    self._remove(key)
+        results: list[RuleResult] = []
+        for key, active_us in sorted(active, key=itemgetter(1)):
+            idle_us = clock_us - active_us
+            if idle_us < self.limits.forget_us:
+                break
+            row = self.rows.get(key)
+            if self._due_of(key) != NEVER or (row is not None and not self._rule.is_evictable(row)):
+                continue
+            retention_us = 0 if row is None else self._rule.retention_us(row)
+            if retention_us == NEVER and self._per is not None and self.table.is_half_full:
+                results += self.table.keyed(key, [RuleResult("forgotten", self._time_of(key, clock_us))])
+            elif retention_us > idle_us:
+                continue
+            self._remove(key)
+        return results
+
+    def _time_of(self, key: Key, now_us: int) -> int:
+        return now_us if self._event_time is None else self._event_time.time_of(key, now_us)
+
+    def retire(self, device: Mapping[str, Scalar], now_us: int) -> list[RuleResult]:
+        """Delete the state of the device with these attribute values, and return the results, starting with "retired".
+
+        The rule deletes each key that has all these values. In a key that combines devices, the rule removes the device
+        from the ranking or from `how_many`. A later reading of the device creates new state.
+        """
+        wanted = {name: key_of_values((value,)) for name, value in device.items()}
+        results: list[RuleResult] = []
+        gone = set()
+        for key in dict.fromkeys(chain(self.rows, self.clocks, (one[5] for one in self._waiting))):
+            own = {} if self._per is None else self._per.named_values(key)
+            if any(own.get(name, value) != value for name, value in wanted.items()):
+                continue
+            row, rest = self.rows.get(key), {name: value for name, value in device.items() if name not in own}
+            at_us = max(self._time_of(key, now_us - self._skew_us), -NEVER if row is None else row.time_us)
+            if not rest:
+                gone.add(key)
+                self._remove(key)
+                found = [RuleResult("retired", at_us, values={**device, "state": one}) for one in _states(self.query)]
+                results += self.table.keyed(key, found)
+            elif row is not None and (changes := self._rule.retire(row, rest, at_us)) is not None:
+                results += self.table.keyed(key, changes)
+                self.table.changed(key)
+                self._schedule(key)
+        for _, _, _, _, arrival, key in self._waiting:
+            if key in gone:
+                self._unbuffer(key, arrival)
+        self._waiting = sorted((one for one in self._waiting if one[5] not in gone), key=lambda one: one[:4])
+        return self._numbered(results)
 
     def _remove(self, key: Key) -> None:
         """Delete a key's row, clock and timer."""
@@ -411,7 +473,7 @@ class Fold:
                 if self.table.changes is not None:
                     self.table.changes.waiting[one] = None
             elif self._event_time is None:
-                heappush(self._waiting, (own_us, one.publisher, one.instance, one.sequence, one, own_key))
+                self._buffer(own_key, own_us, one)
             else:
                 keys[own_key] = None
                 self._event_time.buffer(own_key, own_us, one, self._values.unusable(attributes) is None)
@@ -442,6 +504,12 @@ class Fold:
                         rule.take(row, arrival, _attributes.decode(arrival.payload), at_us)
         except RefusedError as error:
             raise ValueError("the steps do not fit their row") from error
+
+
+def _states(query: Query) -> list[str]:
+    """Return the result types that state a key's current condition. Retiring a key withdraws each of them."""
+    states = ["entered"] * (query.when is not None) + ["silent"] * (query.silent is not None)
+    return states or ["report" if query.rule == "show" else "reading"]
 
 
 def _rule_of(query: Query, limits: FoldLimits, context: Context) -> Rule:

@@ -92,6 +92,17 @@ class Per(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         return ", ".join(map(str, self.parts)) or "all"
 
+    def named_values(self, key: Key) -> dict[str, Key]:
+        """Return a key's encoded parts by attribute name, and the publisher under "publisher()". Cells are left out."""
+        values, named = iter(key_values(key)), {}
+        for part in self.parts:
+            value = next(values)
+            if isinstance(part, GridCell):
+                next(values)
+            else:
+                named[part.name if isinstance(part, AttributeKey) else str(part)] = _encode([value])
+        return named
+
     def key(self, attributes: Mapping[str, Any], publisher: str) -> Key | None:
         values: list[Scalar] = []
         for part in self.parts:

@@ -15,6 +15,7 @@ from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.query import Query
 from cluster.folding.rows import (
+    BYTES_SETTING,
     ROW_SIZE,
     Arrival,
     ExpressionRule,
@@ -120,9 +121,7 @@ class PeriodRule(ExpressionRule):
         """Flush the buffer before the end of the period."""
         if not row.count:
             return []
-        notice = full(
-            at_us, f"{row.count} readings were delivered before the end of the period", "folding.client_bytes"
-        )
+        notice = full(at_us, f"{row.count} readings were delivered before the end of the period", BYTES_SETTING)
         return [notice, *self.fire(row, at_us)]
 
     def is_empty(self, row: PeriodRow) -> bool:

@@ -42,7 +42,7 @@ class ReportRow(FoldRow, array_like=True, tag=17):
     readings: int = 0
     """With `every N readings`: the number of readings so far."""
     text_size: int = 0
-    """The size of the longest string that `first` or `last` has stored in a pane."""
+    """How much larger than a number the longest string is that `first` or `last` has stored in a pane."""
 
 
 class ReportRule(Rule):
@@ -67,6 +67,7 @@ class ReportRule(Rule):
             for one in query.show
         ]
         self._pane_size = PANE_SIZE + sum(one.size for one in self._new_pane())
+        self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)
         self._has_counters = any(function == "increase" for _, function, _ in self._shown)
 
     def new(self, at_us: int) -> ReportRow:
@@ -94,7 +95,7 @@ class ReportRule(Rule):
             elif own == period:  # a counter's value from a reported period would look like a reset
                 partial.add(value, at_us)
                 if type(value) is str:
-                    row.text_size = max(row.text_size, size_of_value(value))
+                    row.text_size = max(row.text_size, size_of_value(value) - size_of_value(0))
         if calendar is not None:
             return []
         row.readings += 1
@@ -151,7 +152,7 @@ class ReportRule(Rule):
 
     def size(self, row: ReportRow) -> int:
         """Estimate the memory used by the key's state, in bytes."""
-        pane_size = self._pane_size + 2 * row.text_size * len(self._shown)
+        pane_size = self._pane_size + row.text_size * self._texts
         return ROW_SIZE + (500 if row.counters else 280) + pane_size * len(row.panes)
 
 

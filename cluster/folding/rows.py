@@ -31,7 +31,10 @@ class Arrival(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class RuleResult(msgspec.Struct, gc=False):
     what: str
-    """The result type: entered or left (an alarm), silent or back (a key), reading, urgent, report or full."""
+    """The result type: entered or left (an alarm), silent or back (a key), reading, urgent or report.
+
+    The notices full, forgotten and retired report that the rule has lost or discarded state.
+    """
     at_us: int
     """The time of the event that the result reports, such as an alarm's start, in microseconds."""
     arrival: Arrival | None = None
@@ -58,9 +61,10 @@ class FoldRow(msgspec.Struct, array_like=True):
     size: int = 0
 
 
-ROW_SIZE = 200
-ARRIVAL_SIZE = 160
+ROW_SIZE = 380
+ARRIVAL_SIZE = 200
 """Estimated memory overhead in bytes of a key's state, and of a stored reading without its payload."""
+BYTES_SETTING = "folding.client_bytes or folding.bytes"
 
 
 def size_of(arrival: Arrival | None) -> int:
@@ -70,9 +74,9 @@ def size_of(arrival: Arrival | None) -> int:
 class FoldLimits(msgspec.Struct, frozen=True):
     keys: int = 10_000
     parts: int = 10_000
-    """Maximum number of items in a rule's ranking (`top`), sliding window or buffer of readings."""
+    """Maximum number of items in a rule's ranking (`top`), exact window or buffer of readings."""
     forget_us: int = 7 * 86_400 * 1_000_000
-    """A key's state is evicted after this idle time, unless its alarm is active or the `expect` option lists it."""
+    """A key's state is evicted after this idle time, unless the state can still affect results."""
 
 
 class FoldBudget:
@@ -98,6 +102,23 @@ class FoldBudget:
         if self.keys >= self._max_keys or self.size >= self._max_size:
             return False
         return self._parent is None or self._parent.has_capacity
+
+    @property
+    def key_fill(self) -> float:
+        """The fraction of the allowed keys that is in use."""
+        return self.keys / self._max_keys
+
+    @property
+    def fill(self) -> float:
+        """The fraction of the allowed bytes that is in use, here or in the parent budget, whichever is higher.
+
+        For a large user of the parent, the parent counts as full at 7/8, which reserves the rest for small users.
+        """
+        fill, parent = self.size / self._max_size, self._parent
+        if parent is None:
+            return fill
+        is_large = self.size > parent._max_size // 128
+        return max(fill, parent.size / parent._max_size * (8 / 7 if is_large else 1))
 
 
 def seconds_text(microseconds: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from cluster.folding.condition import ConditionRow, ConditionRule
@@ -9,6 +10,7 @@ from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
 from cluster.folding.windows import NEVER
 from cluster.language.context import Context
+from cluster.language.tree import Scalar
 
 
 class SilenceRow(FoldRow, array_like=True, tag=11):
@@ -142,12 +144,23 @@ class WatchedConditionRule(Rule):
         """Return whether an idle key may be evicted: its alarm is off and the `expect` option does not list it."""
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
+    def retention_us(self, row: WatchedRow) -> int:
+        return self.condition.retention_us(row.condition)
+
+    def summarise(self, row: WatchedRow) -> bool:
+        return self.condition.summarise(row.condition)
+
+    def retire(self, row: WatchedRow, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
+        results = self.condition.retire(row.condition, device, at_us)
+        row.due_us = min(row.silence.due_us, row.condition.due_us)
+        return results
+
     def describe(self, row: WatchedRow, now_us: int) -> str:
         condition, silence = self.condition, self.silence
         return f"{condition.describe(row.condition, now_us)}; {silence.describe(row.silence, now_us)}"
 
     def size(self, row: WatchedRow) -> int:
-        return ROW_SIZE + self.condition.size(row.condition) + ROW_SIZE
+        return self.condition.size(row.condition) + ROW_SIZE * 2 // 3
 
     def current(self, row: WatchedRow) -> list[RuleResult]:
         return self.condition.current(row.condition) + self.silence.current(row.silence)

@@ -1,6 +1,16 @@
 """Holds a rule's state for each key (its *row*), charges the rows to a memory budget, and logs their changes.
 
 The table has no clock. Its callers, `fold.py` and `event_time.py`, decide at which time a reading or timer applies.
+
+As a client's memory budget fills, its largest consumers give way first, so that one key cannot starve the others:
+
+    1/2     windows that grow are summarised (`windows.py`)
+    3/4     long reorder buffers release their oldest readings early; all reorder buffers do so at 7/8
+    7/8     a large row that grows must shed state, or is discarded, unless its alarm is active
+    15/16   new keys are refused
+    1       any row that grows must shed state, or is discarded
+
+Each loss of state is reported by a "full" result.
 """
 
 from __future__ import annotations
@@ -8,18 +18,27 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from cluster.errors import RefusedError
 from cluster.folding.condition import ConditionRow
 from cluster.folding.keys import Key
 from cluster.folding.only import OnlyRow
 from cluster.folding.periods import PeriodRow
 from cluster.folding.quota import QuotaRow
 from cluster.folding.report import ReportRow, RunningReportRow
-from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, Rule, RuleResult
+from cluster.folding.rows import BYTES_SETTING, Arrival, FoldBudget, FoldLimits, Rule, RuleResult, full
 from cluster.folding.silence import SilenceRow, WatchedRow
 from cluster.folding.skips import REASONS, Skips
 from cluster.folding.top import TopRow
 
 AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
+
+SUMMARY_FILL, BUFFER_FILL, LARGE_FILL, KEY_FILL = 1 / 2, 3 / 4, 7 / 8, 15 / 16
+LARGE_ROW_SIZE = 4096
+LONG_BUFFER = 16
+SMALL_ROW_SIZE, SMALL_GROWTH = 1024, 32
+"""A small row may always grow by a few bytes, as it does when its newest reading has a longer number."""
+NOTICE_GAP_US = 60_000_000
+"""While a reorder buffer keeps overflowing, "full" is repeated at this interval."""
 
 RowStep = tuple[int, Arrival | None]
 """One input to a key's state, for replay: its time, and the reading or None for a timer."""
@@ -58,7 +77,10 @@ class RowTable:
         self.size = 0
         """The estimated bytes that the rule has charged to the budget."""
         self.is_full = False
-        """Whether the rule has emitted "full"."""
+        """Whether the rule has refused a key, and emitted "full", since it last accepted one."""
+        self._has_discarded = False
+        """Whether a row was discarded for lack of memory. New keys then wait for more space, or they would follow."""
+        self._overflowed_us: int | None = None
         self.changes: FoldChanges | None = None
         """Changes that are not yet persisted; None if the rule is not durable."""
         self.skips = Skips()
@@ -74,24 +96,75 @@ class RowTable:
         while row.due_us <= fire_until_us:
             before += self._fire(key, row)
         row.time_us = max(row.time_us, at_us)
-        results = self.rule.take(row, arrival, attributes, at_us)
+        try:
+            results = self.rule.take(row, arrival, attributes, at_us)
+        except RefusedError as error:
+            if not self._is_keyed:
+                raise
+            return [*before, self._discard(key, at_us, f"folding.parts ({error.reason})")]
         for one in results:
             one.late = is_late
         self.keyed(key, results)
         is_empty = self.rule.is_empty(row)
-        if known is None and not is_empty and not (len(self.rows) < self.limits.keys and self.budget.has_capacity):
-            results = [] if self.is_full else [RuleResult("full", at_us, key=key)]
+        if known is None and not is_empty and (setting := self._limit_on_new_keys()):
+            results = [] if self.is_full else [full(at_us, "new keys are ignored", setting, key)]
             self.is_full = True
             self.skips.add("full", REASONS["full"])
         elif known is None and not is_empty:
+            self.is_full = self._has_discarded = False
             self.keep(key, row)
         elif known is not None and is_empty:
             self.remove(key)
         elif known is not None:
             if self.changes is not None:
                 self.changes.step(key, at_us, arrival)
-            self._update_size(row)
+            if self._update_size(key, row) and self.budget.fill >= SUMMARY_FILL:
+                results += self._shrink(key, row, at_us)
         return before + results if before else results
+
+    def _limit_on_new_keys(self) -> str:
+        """Return the name of the setting that forbids a new key, or "" if there is space for one."""
+        if len(self.rows) >= self.limits.keys:
+            return "folding.keys"
+        if self.budget.fill >= (BUFFER_FILL if self._has_discarded and self._is_keyed else KEY_FILL):
+            return BYTES_SETTING
+        return "" if self.budget.has_capacity else "folding.client_keys"
+
+    def _shrink(self, key: Key, row: AnyRow, at_us: int) -> list[RuleResult]:
+        """Reduce a row that has just grown as far as the budget requires, and return the results."""
+        size = row.size
+        if self.rule.summarise(row):
+            self.changed(key)
+        is_large = row.size > LARGE_ROW_SIZE and (self.rule.is_evictable(row) or isinstance(row, PeriodRow))
+        if row.size < size or self.budget.fill < (LARGE_FILL if is_large else 1):
+            return []
+        results = self.keyed(key, self.rule.shed(row, at_us))
+        self.changed(key)
+        if key in self.rows and row.size >= size:
+            self._has_discarded = True
+            results.append(self._discard(key, at_us, BYTES_SETTING))
+        return results
+
+    def _discard(self, key: Key, at_us: int, setting: str) -> RuleResult:
+        if key in self.rows:
+            self.remove(key)
+        return full(at_us, "the key's state was discarded", setting, key if self._is_keyed else None)
+
+    def buffer_overflows(self, length: int) -> bool:
+        """Return whether a reorder buffer of `length` readings must release its oldest reading to save memory."""
+        return self.budget.fill >= (BUFFER_FILL if length > LONG_BUFFER else LARGE_FILL)
+
+    def report_overflow(self, key: Key, arrival: Arrival, at_us: int, setting: str = BYTES_SETTING) -> list[RuleResult]:
+        """Return the "full" result for a reorder buffer that overflows at a reading, unless one was emitted lately."""
+        if self._overflowed_us is not None and abs(arrival.time_us - self._overflowed_us) < NOTICE_GAP_US:
+            return []
+        self._overflowed_us = arrival.time_us
+        return self.keyed(key, [full(at_us, "readings are processed without waiting for earlier ones", setting)])
+
+    @property
+    def is_half_full(self) -> bool:
+        """Whether the rule or its client uses at least half of a limit on keys or bytes."""
+        return max(len(self.rows) / self.limits.keys, self.budget.key_fill, self.budget.fill) >= SUMMARY_FILL
 
     def fire(self, key: Key) -> list[RuleResult]:
         """Fire the key's next timer, and return the results."""
@@ -100,7 +173,7 @@ class RowTable:
         if self.rule.is_empty(row):
             self.remove(key)
         else:
-            self._update_size(row)
+            self._update_size(key, row)
         return results
 
     def _fire(self, key: Key, row: AnyRow) -> list[RuleResult]:
@@ -120,7 +193,7 @@ class RowTable:
         self.rows[key] = row
         self.rewrite(key)
         self.budget.add(1, 0)
-        self._update_size(row)
+        self._update_size(key, row)
 
     def remove(self, key: Key) -> None:
         row = self.rows.pop(key)
@@ -133,16 +206,28 @@ class RowTable:
         if self.changes is not None:
             self.changes.rows[key] = None
 
+    def changed(self, key: Key) -> None:
+        """Account for a row that was changed by something other than a reading or a timer."""
+        row = self.rows[key]
+        if self.rule.is_empty(row):
+            self.remove(key)
+        else:
+            self.rewrite(key)
+            self._update_size(key, row)
+
     def charge(self, size: int) -> None:
         """Charge bytes to the rule and its budget. A negative amount releases them."""
         self.size += size
         self.budget.add(0, size)
 
-    def _update_size(self, row: AnyRow) -> None:
-        size = self.rule.size(row)
-        if size != row.size:
-            self.charge(size - row.size)
-            row.size = size
+    def _update_size(self, key: Key, row: AnyRow) -> bool:
+        """Charge the change in a row's size, and return whether the row has grown significantly."""
+        growth = self.rule.size(row) + len(key) - row.size
+        if not growth:
+            return False
+        self.charge(growth)
+        row.size += growth
+        return growth > (SMALL_GROWTH if row.size <= SMALL_ROW_SIZE else 0)
 
     def close(self) -> None:
         """Discard all rows, and release the rule's share of the budget."""

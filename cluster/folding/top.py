@@ -21,7 +21,18 @@ import msgspec
 from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key, key_of_values, key_values
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, full, overflow, size_of
+from cluster.folding.rows import (
+    BYTES_SETTING,
+    ROW_SIZE,
+    Arrival,
+    FoldLimits,
+    FoldRow,
+    Rule,
+    RuleResult,
+    full,
+    overflow,
+    size_of,
+)
 from cluster.folding.spans import Readings
 from cluster.folding.windows import NEVER, Number
 from cluster.language.context import Context
@@ -29,7 +40,7 @@ from cluster.language.tree import INTEGER_LOWEST, Scalar
 
 Place = tuple[Number, int]
 """A candidate's sort key: its score and its negated arrival number. The lowest place ranks first."""
-RANKING_SIZE, CANDIDATE_SIZE, NAME_SIZE = 500, 340, 200
+RANKING_SIZE, CANDIDATE_SIZE, NAME_SIZE = 500, 280, 200
 """Estimated memory in bytes of an empty ranking, of a candidate without its reading, and of a candidate's name."""
 PRUNE_SLACK = 4
 TRIMMED = 8
@@ -275,9 +286,7 @@ class TopRule(Rule):
     def shed(self, row: TopRow, at_us: int) -> list[RuleResult]:
         before = len(row.candidates)
         self._prune(row)
-        return (
-            [] if before - len(row.candidates) > before // TRIMMED else self._trim(row, at_us, "folding.client_bytes")
-        )
+        return [] if before - len(row.candidates) > before // TRIMMED else self._trim(row, at_us, BYTES_SETTING)
 
     def retire(self, row: TopRow, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
         if self._named_by is None or device.keys() != {self._named_by}:
