@@ -14,13 +14,16 @@ from cluster.spark import session
 
 ROWS_MAX = 150
 QUICK = {
-    "spark.driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
+    "spark.driver.extraJavaOptions": (
+        "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:ReservedCodeCacheSize=256m -XX:MetaspaceSize=400m -Xms512m"
+    ),
     "spark.sql.codegen.wholeStage": "false",
     "spark.sql.codegen.factoryMode": "NO_CODEGEN",
     "spark.sql.adaptive.enabled": "false",
 }
 """Spark settings for short queries over few rows. Code generation, the JVM's optimizing compiler and parallel garbage
-collection cost more than they save here. The tests assume that interpreted expressions give the same results.
+collection cost more than they save here. The tests assume that interpreted expressions give the same results. The JVM
+starts with enough memory for Spark's classes and compiled code, which avoids full collections and recompilation.
 """
 
 
