@@ -252,9 +252,10 @@ def explore(name: str, limit: int = LIMIT, mutant: str | None = None) -> Outcome
     try:
         with applied(mutant), Graph(SCOPES[name]) as graph:
             Search(graph, limit, outcome).run()
+        del graph  # reference counting frees the states faster than the collector
     finally:
-        gc.enable()
         gc.collect()
+        gc.enable()
     outcome.seconds = round(time.monotonic() - began, 1)
     return outcome
 
