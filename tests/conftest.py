@@ -36,8 +36,6 @@ environment.PIECES = 10
 
 SERIAL = ("tests/live/", "tests/spark/")
 """Folders whose tests start Ray or Spark. Each test can occupy every core, so one process runs them all, in order."""
-LAST = "tests/live/test_prometheus.py"
-"""This file mostly waits, so it goes to the process that finishes first."""
 SHARED_CLUSTERS = {"large", "small"}
 """Fixtures of `tests/live` whose clusters run until the session ends."""
 
@@ -60,7 +58,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     sharing = {item.path for item in items if SHARED_CLUSTERS & set(getattr(item, "fixturenames", ()))}
     items.sort(
         key=lambda item: (
-            item.nodeid.startswith(LAST),
             not item.nodeid.startswith(SERIAL),
             not item.nodeid.startswith("tests/live/"),
             item.path in sharing,
@@ -75,11 +72,11 @@ def pytest_collection_finish() -> None:
 
 
 class FileScheduling(LoadScopeScheduling):
-    """Assigns whole files to processes, in collection order. The SERIAL folders, except LAST, count as one file."""
+    """Assigns whole files to processes, in collection order. The SERIAL folders count as one file."""
 
     def _split_scope(self, nodeid: str) -> str:
         file = nodeid.partition("::")[0]
-        return "serial" if file.startswith(SERIAL) and file != LAST else file
+        return "serial" if file.startswith(SERIAL) else file
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileScheduling:

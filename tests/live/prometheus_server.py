@@ -40,6 +40,7 @@ def prometheus(directory: Path, port: int, metrics_port: int) -> Iterator[Promet
         f"--storage.tsdb.path={directory / 'data'}",
         f"--web.listen-address={address}",
         "--storage.tsdb.retention.time=1h",
+        "--scrape.discovery-reload-interval=1s",  # by default, new targets wait for up to 5 s
         "--log.level=warn",
     ]
     with (directory / "log").open("wb") as log:

@@ -19,7 +19,7 @@ from cluster.output.reader import SlotRange, open_log
 from cluster.output.rows import attributes_of
 from tests.live.processes import COMMAND, PATIENCE_S, PATIENT, Up, printed
 from tests.live.test_recovery import strike
-from tests.live.traffic import FILTERS, Traffic, traffic
+from tests.live.traffic import Traffic, traffic
 from tests.selection import slow
 
 pytestmark = [
@@ -82,7 +82,7 @@ def test_exit_points_die_while_they_write(tmp_path: Path, slots: tuple[int, ...]
             await careful
         rows = rows_in(place)
         (made,) = kept
-        wanted = made.expected(FILTERS)
+        wanted = made.expected()[0]
         trips = {name for name in made.published if name.startswith("rounder")}
         seen = {(row["publisher"], row["sequence"]): row for row in rows}
         assert len(seen) == len(rows)

@@ -117,6 +117,7 @@ def policy(directory: Path) -> str:
     document |= {"mode": "advise", "evaluate_interval_s": 1, "look_back_period_s": 3}
     # Other tests may keep all cores busy meanwhile.
     document["guards"]["require_placeable"] = False
+    document["guards"]["warmup_s"] = 2
     matcher = document["layers"]["matcher"]
     matcher["triggers"][0] |= {"target": 0.005, "min": 0.002, "max": 0.01}
     matcher |= {"max_replicas": 5, "upscale_delay_s": 0}

@@ -28,6 +28,9 @@ PUBLISHERS = 3
 SUBSCRIBERS = 3
 _numbers = itertools.count()
 
+Matches = dict[tuple[str, int], tuple[int, ...]]
+"""The ids of the matching subscriptions, by publisher and sequence."""
+
 
 class Traffic:
     """Publishers, subscribers, and one client that repeatedly subscribes, publishes and unsubscribes.
@@ -71,21 +74,23 @@ class Traffic:
             self.round_trips += 1
             await asyncio.sleep(0.005)
 
-    def expected(self, texts: list[str]) -> dict[tuple[str, int], tuple[int, ...]]:
-        filters = [parse(text) for text in texts]
-        wanted = {}
+    def expected(self) -> list[Matches]:
+        """Return what each subscriber must receive. Subscriber `place` has the filters `FILTERS[place:]`."""
+        filters = [parse(text) for text in FILTERS]
+        wanted: list[Matches] = [{} for _ in range(SUBSCRIBERS)]
         for name, made in self.published.items():
             for sequence, reading in enumerate(made, 1):
-                ids = tuple(number for number, one in enumerate(filters) if one.matches(reading))
-                if ids:
-                    wanted[name, sequence] = ids
+                matching = [number for number, one in enumerate(filters) if one.matches(reading)]
+                for place, matches in enumerate(wanted):
+                    if ids := tuple(number - place for number in matching if number >= place):
+                        matches[name, sequence] = ids
         return wanted
 
-    def check(self, place: int) -> None:
+    def check(self, place: int, wanted: Matches) -> None:
         got = self.got[place]
         seen = {(one.publisher, one.sequence): one.subscription_ids for one in got}
         assert len(seen) == len(got), "a publication arrived twice"
-        assert seen == self.expected(FILTERS[place:])
+        assert seen == wanted
         for name in self.published:
             sequences = [one.sequence for one in got if one.publisher == name]
             assert sequences == sorted(sequences), "out of order"
@@ -126,7 +131,7 @@ async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> Asyn
             assert not any(task.done() for task in [*sending, *reading]), "somebody gave up"
             made.done = True
             await asyncio.gather(*sending)
-            wanted = [made.expected(FILTERS[place:]) for place in range(SUBSCRIBERS)]
+            wanted = made.expected()
             async with asyncio.timeout(PATIENCE_S):
                 while not all(len(made.got[place]) >= len(wanted[place]) for place in range(SUBSCRIBERS)):
                     await asyncio.sleep(0.02)
@@ -138,4 +143,4 @@ async def traffic(broker: Broker | Up, *, publish_at: int | None = None) -> Asyn
         steady = [*subscribers, rounder, *(publishers if publish_at is None else ())]
         assert [one.reconnections for one in steady] == [0] * len(steady)
     for place in range(SUBSCRIBERS):
-        made.check(place)
+        made.check(place, wanted[place])
