@@ -455,7 +455,10 @@ class Folds:
     # Results ---------------------------------------------------------------------------------------------------------
 
     def _push(self, session: Session, number: int, results: list[RuleResult], *, initial: bool = False) -> None:
-        (session.durable or session.outbox).push(self._chunk(number, results, initial=initial))
+        chunk = self._chunk(number, results, initial=initial)
+        if session.durable is None and len(results) > 1:
+            session.outbox.allow_burst(number, chunk)
+        (session.durable or session.outbox).push(chunk)
         self._table.touched[session.key & SESSION_MASK] = session
 
     def _chunk(self, number: int, results: list[RuleResult], *, initial: bool = False) -> Chunk:

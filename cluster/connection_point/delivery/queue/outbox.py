@@ -101,6 +101,9 @@ class Outbox(SessionQueue):
     ) -> None:
         self._queue_messages = queue_messages
         self._queue_bytes = queue_bytes
+        self._bursts: dict[int, tuple[int, int]] | None = (
+            None  # by subscription, what `allow_burst` added to the limits
+        )
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self._pushed = Position(0)
@@ -168,6 +171,17 @@ class Outbox(SessionQueue):
             self._take_in()
         return self._pushed
 
+    def allow_burst(self, number: int, chunk: Chunk) -> None:
+        """Raise the limits until the queue is empty, so that results that a rule emits at once cannot overflow it.
+
+        Only a subscription's largest burst counts, and the limits on rule state bound its size.
+        """
+        bursts = self._bursts = self._bursts or {}
+        messages, size = bursts.get(number, (0, 0))
+        bursts[number] = max(messages, len(chunk)), max(size, chunk.size)
+        self._queue_messages += bursts[number][0] - messages
+        self._queue_bytes += bursts[number][1] - size
+
     def _fits(self) -> bool:
         """Return whether the whole queue, including newly pushed notifications, is within the limits."""
         return (
@@ -195,6 +209,10 @@ class Outbox(SessionQueue):
             self._take_in()
         elif self._beyond:
             self._advance()
+        if self._bursts and not self._messages:
+            self._queue_messages -= sum(messages for messages, _ in self._bursts.values())
+            self._queue_bytes -= sum(size for _, size in self._bursts.values())
+            self._bursts = None
         return self.drops.take_counts()
 
     def _take_in(self) -> None:
