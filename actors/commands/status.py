@@ -83,6 +83,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *rules_line(view.status),
             f"data in {directory}",
             *disk_line(view.status),
+            *retained_line(view.status),
             *([f"the users are unchanged: {failed}"] if failed else []),
         ]
     )
@@ -105,6 +106,13 @@ def disk_line(document: Mapping[str, Any]) -> list[str]:
     members = document.get("members", [])
     waiting += [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("disk_full")]
     return [f"THE DISK IS FULL, waiting for space: {', '.join(waiting)}"] if waiting else []
+
+
+def retained_line(document: Mapping[str, Any]) -> list[str]:
+    members = document.get("members", [])
+    full = [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("valid_full")]
+    advice = "New topics are not retained: raise valid.publications or valid.bytes"
+    return [f"THE RETAINED MESSAGES ARE AT THEIR LIMIT: {', '.join(full)}. {advice}"] if full else []
 
 
 def rules_line(document: Mapping[str, Any]) -> list[str]:

@@ -409,11 +409,11 @@ class ChainedCondition(Settings, frozen=True):
 
 class ValidSettings(Settings, frozen=True):
     """Limits on valid publications (those with `valid_for`), which are retained for later subscribers. Above a limit,
-    they are still delivered but not retained.
+    they are still delivered but not retained. New values for retained keys may use up to twice the limits.
 
     publications: Maximum retained publications per connection point.
     bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes.
-    for_s_max: The longest allowed `valid_for`, apart from `until unpublished`.
+    for_s_max: The longest allowed `valid_for`, apart from `until unpublished`. MQTT's expiry intervals are exempt.
     """
 
     publications: Positive = 100_000

@@ -398,6 +398,7 @@ STATE = (
         "Bytes of unacknowledged notifications stored on disk for durable sessions.",
     ),
     _gauge("valid_publications", CONNECTION_POINT, "Valid publications retained for later subscribers."),
+    _gauge("valid_full", CONNECTION_POINT, "1 while there is no capacity to retain further topics or keys, else 0."),
     _gauge("valid_bytes", CONNECTION_POINT, "Memory used by valid publications."),
     _counter("valid_given", CONNECTION_POINT, "Valid publications delivered to new subscriptions."),
     _gauge("folds", CONNECTION_POINT, "Subscriptions that have a rule (a `then` clause)."),

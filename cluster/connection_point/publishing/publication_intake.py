@@ -180,6 +180,7 @@ class PublicationIntake:
             _permits(session),
             partial(_deny, session, session.instance),
             permission.limits.valid_publications,
+            is_mqtt=publications.is_mqtt,
         )
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0

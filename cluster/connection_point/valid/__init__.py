@@ -1,6 +1,7 @@
 """Valid publications: retained publications with a time to live, which new subscriptions can request.
 
 valid             stores one connection point's valid publications
+capacity          applies the limits on their number and size
 index             finds the candidates for a filter by topic, topic level or attribute value
 search            produces one page of the matching publications
 initial           merges and deduplicates all connection points' results for one new subscription

@@ -23,7 +23,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.initial import Initial, frame_of
 from cluster.connection_point.valid.validity import PIECE, Validity
-from cluster.messages import ValidPublication
+from cluster.messages import Log, ValidPublication
 from cluster.wire.sequences import Watermarks
 
 SERVED_AT_ONCE = 16
@@ -70,6 +70,9 @@ class InitialDelivery:
     def find(self) -> None:
         """Advance the searches for retained publications, wake sessions with results, and answer unpublish requests."""
         self._validity.step()
+        if self._validity.warning:
+            self._out.append(Log(self._validity.warning))
+            self._validity.warning = ""
         if self._validity.found:
             found, self._validity.found = self._validity.found, set()
             for number in sorted({number for number, _ in found}):

@@ -59,6 +59,8 @@ Permits = Callable[[KeyHolder], bool]
 """Returns whether a publisher may replace or withdraw this retained publication."""
 Deny = Callable[[int, str], None]
 """Called with the sequence and the reason when a publication may not replace the retained one under its key."""
+Fits = Callable[[Key, list[KeyHolder]], bool]
+"""Returns whether a new publication is within the limits, given the retained publications that it would replace."""
 
 
 @dataclass(slots=True)
@@ -72,6 +74,7 @@ class Claim:
     permits: Permits | None = None
     deny: Deny | None = None
     done: Callable[[], None] | None = None
+    fits: Fits | None = None
     query: int = 0
     """The id of the pending request; 0 before the first request and during a disk write."""
     asked_ms: int = 0
@@ -147,6 +150,7 @@ class Replacing:
         permits: Permits | None = None,
         deny: Deny | None = None,
         done: Callable[[], None] | None = None,
+        fits: Fits | None = None,
     ) -> int:
         """Start replacing the retained publications under these keys; return the attempt's number for `when`.
 
@@ -154,7 +158,7 @@ class Replacing:
             done: Called when the claim is complete, even after a recovery.
         """
         number = self.last = self._number()
-        claim = Claim(number, keys, source, permits, deny, done)
+        claim = Claim(number, keys, source, permits, deny, done, fits)
         self._add(claim)
         self.withdrawals += done is not None
         for key in keys if permits is not None else ():
@@ -298,6 +302,8 @@ class Replacing:
         if claim.permits is not None and not all(claim.permits(one) for _, one in held):
             if claim.deny is not None:
                 claim.deny(place[2], f"this user may not replace what is valid under the key {key!r}")
+            return 0
+        if claim.fits is not None and not claim.fits(place, [one for _, one in held]):
             return 0
         return self._next_version()
 

@@ -37,6 +37,7 @@ from cluster.connection_point.journal import (
     SaveValid,
     SaveWithdrawal,
 )
+from cluster.connection_point.valid.capacity import RESERVE, Usage
 from cluster.connection_point.valid.index import Key as Key
 from cluster.connection_point.valid.index import ValidIndex
 from cluster.messages import KeyHolder, ValidPublication
@@ -89,11 +90,11 @@ class ValidPublications:
         self._withdrawn: OrderedDict[Key, None] = OrderedDict()
         self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
         self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
-        self._counts: Counter[str] = Counter()  # publications per user
+        self._usage = Usage()
+        self._decided_usage = Usage()
         self._result_counts: Counter[str] = Counter()  # by `_result_kind`
         self._result_bytes: Counter[str] = Counter()
         self.index = ValidIndex()
-        self.bytes = 0
         self.decisions = 0
         """How many publications have stopped waiting for a version. Searches blocked by one retry when this grows."""
         self.followed: set[Key] = set()
@@ -105,32 +106,52 @@ class ValidPublications:
     def __contains__(self, key: Key) -> bool:
         return key in self._valid
 
+    @property
+    def bytes(self) -> int:
+        return self._usage.bytes
+
+    @property
+    def is_full(self) -> bool:
+        return self._decided_usage.is_full(self._settings)
+
     def add(self, key: Key, valid: Kept, user_most: int | None = None) -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
+
+        A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
 
         Args:
             user_most: The maximum number of valid publications for the publisher's user.
         """
         if key in self._valid or key in self._withdrawn:
             return None
-        user = owner_of(key[0])
-        if valid.key in self._holders and user_most is not None:
-            user_most += owner_of(self._holders[valid.key][0]) == user  # the replaced one does not count
-        if user_most is not None and self._counts[user] >= user_most:
-            return f"{user_most} publications of this user are valid at this connection point, as its role allows"
-        most, most_bytes = self._settings.publications, self._settings.bytes
-        kind = _result_kind(key[0])
-        if valid.key in self._holders:
-            most += 1  # the replaced publication does not count
-        elif kind and (4 * self._result_counts[kind] >= most or 4 * self._result_bytes[kind] >= most_bytes):
-            return f"the results of {kind} take a quarter of the room for valid publications"
-        # Rejecting a rule's new result would leave the outdated one valid, such as an alarm that has ended.
-        if len(self._valid) >= most and not (kind and valid.key in self._holders):
-            return f"{len(self._valid)} publications are valid at this connection point, the limit is {most}"
-        if self.bytes + valid.size > most_bytes:
-            return f"the valid publications at this connection point take {self.bytes} bytes, the limit is {most_bytes}"
-        self._put(key, valid)
-        return None
+        settings, usage, user, kind = self._settings, self._usage, owner_of(key[0]), _result_kind(key[0])
+        holder = self._holders.get(valid.key)
+        times = RESERVE if holder is not None or (valid.key and not kind) else 1
+        is_own = holder is not None and owner_of(holder[0]) == user
+        reason = None if is_own else usage.user_shortage(user, user_most, times)
+        if holder is None:
+            results, result_bytes = self._result_counts[kind], self._result_bytes[kind]
+            if kind and (4 * results >= settings.publications or 4 * result_bytes >= settings.bytes):
+                reason = reason or f"the results of {kind} take a quarter of the room for valid publications"
+            reason = reason or usage.count_shortage(settings, times)
+        if holder is None or valid.size > self._valid[holder].size:
+            reason = reason or usage.byte_shortage(settings, valid.size, times)
+        if reason is None:
+            self._put(key, valid)
+        return reason
+
+    def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None) -> str | None:
+        """Return why an undecided publication exceeds a limit, or None if it may stay.
+
+        Args:
+            replaced: The publications that are retained under its key, at any connection point.
+        """
+        settings, usage, user = self._settings, self._decided_usage, owner_of(key[0])
+        is_own = any(owner_of(one.publisher) == user for one in replaced)
+        reason = None if is_own else usage.user_shortage(user, user_most)
+        if replaced:
+            return reason
+        return reason or usage.count_shortage(settings) or usage.byte_shortage(settings, self._valid[key].size)
 
     def take(self, key: Key, valid: Kept) -> None:
         """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
@@ -181,9 +202,7 @@ class ValidPublications:
     def _put(self, key: Key, valid: Kept) -> None:
         self._valid[key] = valid
         self.index.add(key, attributes_of(valid.payload))
-        self._counts[owner_of(key[0])] += 1
-        self.bytes += valid.size
-        self._count_result(key, valid, 1)
+        self._count(key, valid, 1)
         if valid.expires_ms is not None:
             self._expiring.add((valid.expires_ms, key))
         if not valid.decided:
@@ -191,7 +210,11 @@ class ValidPublications:
         elif valid.key:
             self._holders[valid.key] = key
 
-    def _count_result(self, key: Key, valid: Kept, step: int) -> None:
+    def _count(self, key: Key, valid: Kept, step: int) -> None:
+        user, size = owner_of(key[0]), valid.size
+        self._usage.change(user, size, step)
+        if valid.decided:
+            self._decided_usage.change(user, size, step)
         kind = _result_kind(key[0])
         if kind:
             self._result_counts[kind] += step
@@ -203,12 +226,7 @@ class ValidPublications:
         if valid is None:
             return False
         self.index.remove(key, attributes_of(valid.payload))
-        user = owner_of(key[0])
-        self._counts[user] -= 1
-        if not self._counts[user]:
-            del self._counts[user]
-        self.bytes -= valid.size
-        self._count_result(key, valid, -1)
+        self._count(key, valid, -1)
         if valid.expires_ms is not None:
             self._expiring.remove((valid.expires_ms, key))
         if not valid.decided:
@@ -233,6 +251,7 @@ class ValidPublications:
         if not valid.decided:
             self._decided(key, valid)
             valid.decided = True
+            self._decided_usage.change(owner_of(key[0]), valid.size, 1)
         self.forget(valid.key, version, key)
         valid.version, valid.saved = version, False
         self._holders[valid.key] = key
@@ -381,7 +400,8 @@ class ValidPublications:
         assert sorted(expiring) == list(self._expiring)
         self.index.check({key: attributes_of(valid.payload) for key, valid in self._valid.items()})
         assert len(self._withdrawn) <= WITHDRAWALS_REMEMBERED
-        assert self._counts == Counter(owner_of(publisher) for publisher, _, _ in self._valid)
+        assert self._usage.by_user == Counter(owner_of(publisher) for publisher, _, _ in self._valid)
+        assert self._decided_usage.bytes == sum(valid.size for valid in self._valid.values() if valid.decided)
         assert not any(key in self._withdrawn for key in self._valid)
         named = {key: valid for key, valid in self._valid.items() if valid.key}
         assert self._holders == {valid.key: key for key, valid in named.items() if valid.decided}

@@ -42,6 +42,7 @@ from cluster.messages import (
     FindValid,
     FoundKeys,
     FoundValid,
+    KeyHolder,
     ReplacedValid,
     ReplaceValid,
     TakenValid,
@@ -55,6 +56,8 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 
 RETRY_MS = 1_000
 """The pause before a departing connection point offers its retained publications again, after all peers refused."""
+WARNING_MS = 60_000
+"""The minimum interval between log lines about publications that a limit kept from being retained."""
 LOOKS = 200
 """How many retained publications one search step may scan with a small filter, at about 5 us each."""
 LOOKS_BYTES = 500
@@ -139,6 +142,9 @@ class Validity:
         """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
+        self.warning = ""
+        """A line for the operator's log. The consumer clears it."""
+        self._next_warning_ms = 0
         names = ("valid_kept", "valid_not_kept", "valid_expired", "valid_handed_over", "valid_restored")
         self.counters = dict.fromkeys(names, 0)
 
@@ -146,6 +152,7 @@ class Validity:
         return self.counters | {
             "valid_publications": len(self.store),
             "valid_bytes": self.store.bytes,
+            "valid_full": int(self.store.is_full),
             "valid_questions": len(self._queries)
             + len(self._pieces)
             + len(self._held_up)
@@ -189,14 +196,17 @@ class Validity:
         permits: Permits | None = None,
         deny: Deny | None = None,
         user_most: int | None = None,
+        *,
+        is_mqtt: bool = False,
     ) -> list[tuple[int, str]]:
         """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
 
         Args:
             keys: Each publication's replacing key, or "". Replacement is done when claim `replacing.last` is complete.
             permits: Checks whether the publisher may replace a publication; None allows all.
-            deny: Called for each publication that fails that check.
+            deny: Called for each publication that fails that check, or is found to exceed a limit after this call.
             user_most: The maximum number of valid publications for the publisher's user.
+            is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
         """
         until_us: int | None = None
         expires_ms: int | None = None
@@ -204,9 +214,20 @@ class Validity:
         if for_ms != UNTIL_UNPUBLISHED:
             until_us = time_us + 1000 * for_ms
             expires_ms = self.now_ms + for_ms
-            if for_ms > self._settings.for_s_max * 1000:
+            if for_ms > self._settings.for_s_max * 1000 and not is_mqtt:
                 reason = f"valid for {for_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
-        not_kept = []
+        not_kept: list[tuple[int, str]] = []
+        has_returned = False
+
+        def fits(key: Key, replaced: list[KeyHolder]) -> bool:
+            why_not = self.store.shortage(key, replaced, user_most) if self.store.is_undecided(key) else None
+            self._count_outcome(publisher, why_not)
+            if why_not is not None and not has_returned:
+                not_kept.append((key[2], f"not kept as valid: {why_not}"))
+            elif why_not is not None and deny is not None:
+                deny(key[2], why_not)
+            return why_not is None
+
         claimed: dict[str, Key] = {}
         for place, payload in enumerate(payloads):
             key = (publisher, instance, first_sequence + place)
@@ -219,10 +240,9 @@ class Validity:
                     continue  # a retransmission of a publication that has been replaced
             is_new = key not in self.store
             why_not = reason or self.store.add(key, kept, user_most)
-            if why_not is None:
-                self.counters["valid_kept"] += 1
-            else:
-                self.counters["valid_not_kept"] += 1
+            if why_not is not None or not kept.key:
+                self._count_outcome(publisher, why_not)
+            if why_not is not None:
                 not_kept.append((key[2], f"not kept as valid: {why_not}"))
             if kept.key and is_new and key in self.store:
                 if kept.key in claimed:
@@ -231,8 +251,18 @@ class Validity:
         claims = list(claimed.items())
         most = len(claims) if permits is None else AUTHORISED_AT_ONCE
         for first in range(0, len(claims), most or 1):
-            self.replacing.claim(dict(claims[first : first + most]), permits=permits, deny=deny)
-        return not_kept
+            self.replacing.claim(dict(claims[first : first + most]), permits=permits, deny=deny, fits=fits)
+        has_returned = True
+        return sorted(not_kept)
+
+    def _count_outcome(self, publisher: str, why_not: str | None) -> None:
+        self.counters["valid_kept" if why_not is None else "valid_not_kept"] += 1
+        if why_not is not None and self.now_ms >= self._next_warning_ms:
+            self._next_warning_ms = self.now_ms + WARNING_MS
+            self.warning = (
+                f"a message of client {publisher!r:.100} was delivered but not retained: {why_not}. The limits are in"
+                " the configuration's section `valid` and in a role's `valid_publications`"
+            )
 
     def settle(self, publisher: str, instance: int, first: int, last: int, rejected: Iterable[int]) -> int:
         """Mark the retained publications `first` to `last` as fully delivered, and remove the rejected ones.

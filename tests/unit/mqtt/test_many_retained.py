@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from cluster.config import Flow
 from cluster.connection_point.valid import search
 from cluster.messages import ClientConnected
 from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest
@@ -49,3 +50,21 @@ def test_each_subscription_reads_only_its_own_retained_message(expiry_s, monkeyp
     wanted = [*topics[:50], *(topic.replace("state", "+") for topic in topics[50:100])]
     assert subscribe(fleet, wanted, expiry_s) == dict.fromkeys(topics[:100], b"1")
     assert len(read) <= 100
+
+
+def test_a_retained_message_with_a_long_expiry_replaces_the_old_one():
+    fleet = Fleet(1)
+    retain(fleet, ["a"], b"old")
+    retain(fleet, ["a"], b"new", message_expiry_interval=2**32 - 1)
+    assert subscribe(fleet, ["a"]) == {"a": b"new"}
+
+
+def test_a_rule_reports_more_keys_at_once_than_the_queue_holds():
+    fleet = Fleet(1, Flow(queue_messages=100))
+    subscribe(fleet, ["where/* then show mean(x) every 1s per topic/k/+"])
+    for number in range(1300):
+        fleet.send({1: PublishPacket(f"k/{number}", b'{"x": 1}')})
+        fleet.settle()
+    fleet.wait(6000)
+    assert len(fleet.got(SERVER)) == 1300
+    assert fleet.gauges()["dropped"] == 0
