@@ -37,7 +37,7 @@ from bench.common.workers import Workers
 from bench.devices.clients import ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate
-from bench.devices.table import SCENARIOS, run_table
+from bench.devices.table import SCENARIO_NAMES, run_table
 from cluster.config import Flow
 
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
@@ -108,7 +108,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
     parser.add_argument(
-        "--table", nargs="*", choices=list(SCENARIOS), help="run these fixed scenarios instead (default: all of them)"
+        "--table", nargs="*", choices=SCENARIO_NAMES, help="run these fixed scenarios instead (default: all of them)"
     )
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)

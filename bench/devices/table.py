@@ -19,6 +19,7 @@ from typing import NamedTuple
 from bench.common.brokers import RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.workers import Workers
+from bench.devices import retained
 from bench.devices.clients import DeviceClient, MosquittoClient, PersistentClient
 from bench.devices.closed_loop import closed_loop
 from bench.devices.load import devices, subscribers
@@ -41,6 +42,9 @@ SCENARIOS = {
     "persistent": DeviceScenario("QoS 1, persistent sessions, one message at a time", PersistentClient, 1),
     "persistent-busy": DeviceScenario("QoS 1, 500 persistent sessions, 2,000 a second", PersistentClient, 500, 2000),
 }
+RETAINED = "retained"
+RETAINED_TITLE = "subscribing to 2,000 of 24,000 retained topics"
+SCENARIO_NAMES = [*SCENARIOS, RETAINED]
 COLUMNS = (
     *("scenario", "broker", "layers, µs", "times Mosquitto", "all processes, µs", "times Mosquitto"),
     *("p50, ms", "p99, ms", "batch", "missing", "wrong"),
@@ -90,9 +94,25 @@ async def _compare(scenario: DeviceScenario, options: argparse.Namespace, direct
     return found
 
 
+async def _compare_retained(directory: str) -> dict[str, BrokerResults]:
+    """Measure the CPU time per topic of one large SUBSCRIBE. Older checkouts take minutes, so there is no baseline."""
+    options = argparse.Namespace(retained=24_000, subscriptions=2000, devices=0, connection_points=1, runs=3)
+    return {
+        broker: {
+            "cpu_us": {"broker": round(1e3 * found["one_packet"]["cpu_ms"] / options.subscriptions, 1)},
+            "times_mosquitto": {"broker": found["one_packet"].get("times_mosquitto", 1.0)},
+            "delay_ms": {},
+            "batch": None,
+            "missing": 0,  # a missing message raises TimeoutError
+            "wrong": sum(one["wrong"] for one in found.values()),
+        }
+        for broker, found in (await retained.measure(options, directory)).items()
+    }
+
+
 def table_row(title: str, broker: str, results: BrokerResults) -> str:
     """Format one broker's results as a Markdown table row with the columns COLUMNS."""
-    cpu = [results[column][key] for key in ("broker", "all") for column in ("cpu_us", "times_mosquitto")]
+    cpu = [results[column].get(key) for key in ("broker", "all") for column in ("cpu_us", "times_mosquitto")]
     latencies = map(results["delay_ms"].get, ("p50", "p99"))
     cells = title, broker, *cpu, *latencies, results["batch"], results["missing"], results["wrong"]
     return f"| {' | '.join('' if cell is None else str(cell) for cell in cells)} |"
@@ -105,10 +125,12 @@ def run_table(options: argparse.Namespace) -> int:
     if not options.json:
         print(f"| {' | '.join(COLUMNS)} |\n|---|---|{'--:|' * (len(COLUMNS) - 2)}")
     results = {}
-    for name in options.table or SCENARIOS:
+    for name in options.table or SCENARIO_NAMES:
+        scenario = SCENARIOS.get(name)
         with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as data, contextlib.redirect_stdout(sys.stderr):
-            found = results[name] = asyncio.run(_compare(SCENARIOS[name], options, data))
+            found = results[name] = asyncio.run(_compare(scenario, options, data) if scenario else _compare_retained(data))
         if not options.json:
-            print(*(table_row(SCENARIOS[name].title, *one) for one in found.items()), sep="\n", flush=True)
+            title = scenario.title if scenario else RETAINED_TITLE
+            print(*(table_row(title, *one) for one in found.items()), sep="\n", flush=True)
     print(json.dumps(results | {"environment": environment()}) if options.json else f"\n{environment()}")
     return int(any(found["kittiwake"]["missing"] or found["kittiwake"]["wrong"] for found in results.values()))
