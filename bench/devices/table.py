@@ -128,7 +128,9 @@ def run_table(options: argparse.Namespace) -> int:
     for name in options.table or SCENARIO_NAMES:
         scenario = SCENARIOS.get(name)
         with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as data, contextlib.redirect_stdout(sys.stderr):
-            found = results[name] = asyncio.run(_compare(scenario, options, data) if scenario else _compare_retained(data))
+            found = results[name] = asyncio.run(
+                _compare(scenario, options, data) if scenario else _compare_retained(data)
+            )
         if not options.json:
             title = scenario.title if scenario else RETAINED_TITLE
             print(*(table_row(title, *one) for one in found.items()), sep="\n", flush=True)
