@@ -52,7 +52,8 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import PlainReader
+from cluster.mqtt.plain_delivery import plain_packets
+from cluster.mqtt.plain_reading import PlainReader, plain_pubacks
 from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
@@ -207,7 +208,7 @@ class MqttConnection:
         plain = was_idle and self._plain.read(data, link.version)
         if plain and self._publishing.publish(plain[0], plain[1]):
             return False
-        for packet in self._reader.feed(data):
+        for packet in (was_idle and plain_pubacks(data)) or self._reader.feed(data):
             if isinstance(packet, PingreqPacket) and self._is_in:
                 self.link.write(PingrespPacket())
             else:
@@ -351,6 +352,16 @@ class MqttConnection:
         self.link.is_over = True
 
     # From the connection point ------------------------------------------------------------------------------------
+
+    def encode_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bytes:
+        """Encode notifications as QoS 0 packets that the caller writes at once. No Consumed frame counts them.
+
+        The arguments are columns of a Notify frame. Returns no bytes if `handle_frame` must handle the notifications.
+        """
+        link = self.link
+        if link.is_over or link.to_client or self.is_persistent or not self._exchanges.takes_plain:
+            return b""
+        return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
     def handle_frame(self, frame: ServerFrame) -> None:
         """Handle a frame from the connection point."""

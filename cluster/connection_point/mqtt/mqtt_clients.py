@@ -167,6 +167,14 @@ class MqttEndpoint(SocketEndpoint):
         if self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
             self._translate(frame)
 
+    def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
+        data = b"" if self._is_disconnected else self._protocol.encode_unacknowledged(payload, matches, numbers)
+        if data:
+            self._owner.system_topics.bytes_sent += len(data)
+            # The NamedTuple constructor takes twice as long as tuple.__new__.
+            self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
+        return bool(data)
+
     def _translate(self, frame: ServerFrame) -> None:
         self._link.now_us = self._owner.clock.time_us
         if type(frame) is Welcome:

@@ -1,0 +1,118 @@
+"""Bounds the work per MQTT message, counted in function calls and disk syncs, which a busy machine cannot disturb."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+import cluster
+from cluster.messages import ClientConnected, Store
+from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
+from tests.unit.mqtt.test_many_devices import Fleet
+
+SOURCE = str(Path(cluster.__file__).parent)
+HARNESS = str(Path(SOURCE, "testing"))
+READING = b'{"no2": 41, "temperature": 21.5}'
+
+
+def calls_of(work):
+    """Return how often `work` enters a Python function of the state machines."""
+    calls = 0
+
+    def count(frame, event, _):
+        nonlocal calls
+        file = frame.f_code.co_filename
+        calls += event == "call" and file.startswith(SOURCE) and not file.startswith(HARNESS)
+
+    former = sys.getprofile()
+    sys.setprofile(count)
+    try:
+        work()
+    finally:
+        sys.setprofile(former)
+    return calls
+
+
+def publish(fleet, devices, qos=0):
+    fleet.send({number: PublishPacket("t", READING, qos, packet_id=qos) for number in devices})
+    fleet.settle()
+
+
+def with_persistent_subscriber(devices, receive_maximum=100):
+    """Return a fleet whose client 0 has a persistent session with a QoS 1 subscription, and its list of disk writes."""
+    fleet = Fleet(devices)
+    fleet.send({0: b"\xe0\0"})
+    fleet.settle()
+    fleet.assembly.feed(fleet.peer, ClientConnected(0, protocol="mqtt"))
+    properties = Properties(session_expiry_interval=60, receive_maximum=receive_maximum)
+    fleet.send({0: ConnectPacket(version=5, client_id="persistent", properties=properties)})
+    fleet.send({0: SubscribePacket(1, (TopicRequest("#", 1),))})
+    fleet.wait(100)
+    stores = []
+
+    def record(_, instructions):
+        stores.extend(one for one in instructions if isinstance(one, Store))
+        return instructions
+
+    fleet.assembly.instruct = record
+    return fleet, stores
+
+
+def acknowledge(fleet):
+    """Acknowledge what client 0 has received since the last call, and return how many messages those were."""
+    packets = fleet.got(0)
+    fleet.written.clear()
+    fleet.send({0: b"".join(b"\x40\2" + packet.packet_id.to_bytes(2) for packet in packets)})
+    fleet.settle()
+    return len(packets)
+
+
+def test_calls_per_reading_in_a_batch_of_devices():
+    fleet, devices = Fleet(100), range(1, 101)
+    for _ in range(12):
+        publish(fleet, devices)
+    fleet.wait(50)
+    assert calls_of(lambda: (publish(fleet, devices), fleet.wait(50))) <= 2300
+    assert len(fleet.got(0)) == 1300
+
+
+def test_calls_per_subscriber_of_one_message():
+    fleet = Fleet(200)
+    fleet.send({number: SubscribePacket(1, (TopicRequest("#", 0),)) for number in range(1, 201)})
+    fleet.wait(200)
+    publish(fleet, [1])
+    assert calls_of(lambda: publish(fleet, [1])) <= 200 * 14
+    assert {len(fleet.got(number)) for number in range(201)} == {2}
+
+
+def test_calls_per_message_to_a_persistent_session():
+    (fleet, _), devices = with_persistent_subscriber(40), range(1, 41)
+    publish(fleet, devices, 1)
+    assert acknowledge(fleet) == 40
+    fleet.written.clear()
+    calls = calls_of(lambda: publish(fleet, devices, 1))
+    assert {len(fleet.got(number, PubackPacket)) for number in devices} == {1}
+    replies = b"".join(b"\x40\2" + packet.packet_id.to_bytes(2) for packet in fleet.got(0))
+    assert len(replies) == 4 * 40
+    assert calls + calls_of(lambda: (fleet.send({0: replies}), fleet.settle())) <= 40 * 90
+
+
+def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_the_last_acknowledgement():
+    fleet, stores = with_persistent_subscriber(1)
+    for _ in range(10):
+        publish(fleet, [1], 1)
+        assert acknowledge(fleet) == 1
+    disk = fleet.assembly.session_disks[fleet.peer]
+    assert (len(stores), len(disk.read().sessions[0].segments)) == (10, 1)
+    fleet.wait(200)
+    assert (len(stores), len(disk.read().sessions[0].segments)) == (11, 0)
+
+
+@pytest.mark.parametrize("receive_maximum", [1, 2, 7])
+def test_a_small_window_never_waits_for_a_tick(receive_maximum):
+    fleet, _ = with_persistent_subscriber(20, receive_maximum)
+    publish(fleet, range(1, 21), 1)
+    received = [acknowledge(fleet) for _ in range(20)]
+    assert (sum(received), max(received)) == (20, receive_maximum)

@@ -1,0 +1,124 @@
+"""QoS 0 notifications that skip the queue, and QoS 1 packets from the fast encoder, in combination with the rest."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from cluster.config import Flow
+from cluster.messages import (
+    COORDINATOR_PEER,
+    ClientConnected,
+    ClientFree,
+    ClientFull,
+    Deliver,
+    Died,
+    Received,
+    SendClient,
+)
+from cluster.mqtt.exchanges import Exchanges
+from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.plain_reading import plain_pubacks
+from cluster.mqtt.reader import PacketReader
+from tests.unit.mqtt.test_cost import acknowledge, publish, with_persistent_subscriber
+from tests.unit.mqtt.test_many_devices import Fleet
+
+
+def test_order_and_credit_hold_while_a_subscriber_changes_between_direct_and_queued_delivery():
+    rng, fleet = random.Random(1), Fleet(1, Flow(flight_bytes=70_000))
+    fleet.send({0: SubscribePacket(2, (TopicRequest("#", 1),))})
+    received, is_full = [], False
+    for number in range(1300):
+        qos = int(rng.random() < 0.02)
+        fleet.send({1: PublishPacket("t", b"%d" % number, qos, packet_id=qos)})
+        fleet.settle()
+        if rng.random() < (0.3 if is_full else 0.02) or (is_full and number == 1299):
+            is_full = not is_full and number < 1299
+            fleet.assembly.feed(fleet.peer, ClientFull(0) if is_full else ClientFree(0))
+            fleet.settle()
+        if not is_full and (rng.random() < 0.3 or number == 1299):
+            packets = fleet.got(0)
+            received += [int(packet.payload) for packet in packets]
+            fleet.written.clear()
+            fleet.send({0: b"".join(b"\x40\2" + one.packet_id.to_bytes(2) for one in packets if one.qos)})
+    fleet.wait(100)
+    assert received == list(range(1300))
+    assert (fleet.closed, fleet.gauges()["notifications"]) == (set(), 1300)
+    assert fleet.assembly.roles[fleet.peer].machine.parts.table.by_client_id["device-0"].queue.unsettled == 0
+
+
+def test_a_full_socket_is_sent_nothing():
+    fleet = Fleet(1)
+    fleet.assembly.feed(fleet.peer, ClientFull(0))
+    publish(fleet, [1])
+    assert (fleet.got(0), fleet.gauges()["queued"]) == ([], 1)
+
+
+def test_only_the_first_batch_of_a_round_skips_the_queue():
+    fleet, held = Fleet(1), []
+
+    def hold(peer, instructions):
+        held.extend((peer, one.message) for one in instructions if isinstance(getattr(one, "message", None), Deliver))
+        return [one for one in instructions if not isinstance(getattr(one, "message", None), Deliver)]
+
+    fleet.assembly.instruct = hold
+    for _ in range(3):
+        publish(fleet, [1])
+    role = fleet.assembly.roles[fleet.peer]
+    writes = [sum(isinstance(one, SendClient) for one in role.handle(Received(*message))) for message in held]
+    assert (writes, fleet.gauges()["queued"]) == ([1, 0, 0], 2)
+
+
+def received_by_a_persistent_session(seed):
+    rng, (fleet, _) = random.Random(seed), with_persistent_subscriber(5, receive_maximum=3)
+    fleet.send({0: SubscribePacket(2, (TopicRequest("where/n > 1/a/#", 1),), Properties(subscription_identifier=(7,)))})
+    received = []
+    for packet_id in range(1, 40):
+        qos, topic = rng.randrange(3), rng.choice(["a/b", "t", "a/ñ"])
+        payload = rng.choice([b'{"n": 1}', b'{"n": 2}', b"\xff", b"x" * 114, b"x" * 200])
+        packet = PublishPacket(topic, payload, qos, packet_id=packet_id if qos else 0)
+        fleet.send(dict.fromkeys(rng.sample(range(1, 6), rng.randint(1, 4)), packet))
+        fleet.settle()
+        while packets := fleet.got(0):
+            received += packets
+            fleet.written.clear()
+            fleet.send({0: b"".join(b"\x40\2" + one.packet_id.to_bytes(2) for one in packets if one.qos)})
+            fleet.settle()
+    return received
+
+
+def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeypatch):
+    fast = received_by_a_persistent_session(1)
+    monkeypatch.setattr(Exchanges, "takes_plain", False)
+    assert sum(packet.qos for packet in fast) > 40
+    assert fast == received_by_a_persistent_session(1)
+
+
+def test_a_message_keeps_its_packet_identifier_if_a_crash_precedes_saving_the_identifier():
+    fleet, _ = with_persistent_subscriber(1)
+    for _ in range(3):
+        publish(fleet, [1], 1)
+        acknowledge(fleet)
+    publish(fleet, [1], 1)
+    (first,) = fleet.got(0)
+    fleet.written.clear()
+    incarnation = fleet.assembly.incarnations[fleet.peer]
+    fleet.assembly.crash(fleet.peer)
+    fleet.assembly.feed(COORDINATOR_PEER, Died(fleet.peer, incarnation, "test"))
+    fleet.settle()
+    fleet.assembly.feed(fleet.peer, ClientConnected(0, protocol="mqtt"))
+    properties = Properties(session_expiry_interval=60)
+    fleet.send({0: ConnectPacket(version=5, client_id="persistent", clean_start=False, properties=properties)})
+    fleet.wait(200)
+    assert [(again.packet_id, again.duplicate) for again in fleet.got(0)] == [(first.packet_id, True)]
+
+
+@pytest.mark.parametrize("data", [b"\x40\2\0\1", b"\x40\2\x40\2\x40\2\1\0"])
+def test_whole_pubacks_are_read_like_any_packet(data):
+    assert plain_pubacks(data) == PacketReader(100, version=4).feed(data)
+
+
+@pytest.mark.parametrize("data", [b"\x40\2\0\0", b"\x40\2\0", b"\x40\2\0\1\x50\2\0\1", b"\x40\6\0\1\x40\2\0\1"])
+def test_other_reads_are_left_to_the_general_reader(data):
+    assert not plain_pubacks(data)
