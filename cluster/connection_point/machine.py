@@ -51,7 +51,6 @@ from cluster.messages import (
     LaneUp,
     Received,
     Send,
-    SessionClosed,
     Settled,
     Stored,
     Tick,
@@ -208,6 +207,7 @@ class ConnectionPoint:
         parts.receive_permissions.step()
         if parts.detached_publishers.in_flight:
             parts.detached_publishers.end_acknowledged()
+        parts.takeovers.step()
         self._conditions.step()
         self._turns.next_round()
         parts.forwarder.send_all()
@@ -250,6 +250,7 @@ class ConnectionPoint:
         parts.validity.tick(now_ms)
         parts.publication_intake.tick(former_ms)
         parts.authentication.tick()
+        parts.takeovers.step()
         parts.connections.check(former_ms)
         parts.durable_sessions.tick()
         parts.client_departure.tick()
@@ -295,7 +296,7 @@ class ConnectionPoint:
             parts.changes.close_all(session)
             session.subscriptions.held.charge_to(None)
             parts.folds.forget(session)
-        self._out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
+        parts.takeovers.report_closed(session)
         parts.client_departure.see_emptied()
 
     def _publish_will(self, connection: Connection) -> None:

@@ -11,6 +11,7 @@ from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
@@ -168,6 +169,7 @@ class Parts:
             resumption,
         )
         authentication = self.authentication = Authentication(clock, table, out, counters, gate, connections)
+        self.takeovers = Takeovers(clock, membership, table, out, self.detached_publishers)
         self.login = Login(
             membership,
             table,
@@ -181,6 +183,7 @@ class Parts:
             durable_sessions,
             receive_permissions,
             departure,
+            self.takeovers,
         )
 
         # Subscriptions and notification delivery.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.inspection.client_list import clients_listed
@@ -58,6 +59,7 @@ from cluster.messages import (
     ServeClients,
     SessionTaken,
     StartCondition,
+    TakeoverBarrier,
     ToClient,
     Users,
     slot_of,
@@ -124,7 +126,7 @@ class PeerMessages:
             case HomeFound():
                 self.go_on_reading(parts.login.home_found(message))
             case ClientBegan(client_id):
-                parts.login.end_durable(client_id)
+                parts.login.began_elsewhere(client_id)
             case Definitions() | StartCondition():
                 self._conditions.instructed(message)
             case ConditionAnswer():
@@ -169,7 +171,11 @@ class PeerMessages:
                     and session.key == client
                     and not moves
                 ):
-                    parts.login.take_over(session, same_instance=same_instance)
+                    parts.takeovers.close_after_packets(
+                        session, partial(parts.login.take_over, session, same_instance=same_instance)
+                    )
+            case TakeoverBarrier():
+                parts.takeovers.received(message)
             case Explain():
                 self._out.append(Send(peer, self._explained(message)))
             case ListClients():

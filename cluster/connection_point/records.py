@@ -249,6 +249,8 @@ class Session:
     knows_shared_rules: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
     """The arguments of a deferred Welcome frame, sent once the login is on disk and the matchers are up to date."""
+    awaits_takeover: bool = False
+    """Whether Welcome is deferred until an MQTT client's older connections have published their wills."""
     ends_with_connection: bool = False
     """Whether an MQTT client has set a session expiry interval of 0, so that its next connection starts clean."""
     context: dict[str, Scalar] = field(default_factory=dict)

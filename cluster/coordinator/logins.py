@@ -15,6 +15,7 @@ from cluster.messages import (
     Send,
     SessionClosed,
     SessionOpened,
+    TakeoverBarrier,
 )
 
 
@@ -42,6 +43,16 @@ class Logins:
                     self._shared.out.append(Send(Peer(CONNECTION_POINT, home), message))
             case FindHome():
                 self._shared.out.append(Send(peer, self._home(peer.slot, message)))
+
+    def route(self, barrier: TakeoverBarrier) -> None:
+        """Send a barrier to the next running connection point with a session of the client, or back to its sender."""
+        shared = self._shared
+        slot = barrier.visited[0]
+        for other in sorted(shared.sessions.slots_of(barrier.client_id).difference(barrier.visited)):
+            record = shared.records.get(Peer(CONNECTION_POINT, other))
+            if record is not None and record.join is not None and not shared.lost(record):
+                slot = other
+        shared.out.append(Send(Peer(CONNECTION_POINT, slot), barrier))
 
     def _home(self, slot: int, request: FindHome) -> HomeFound:
         shared = self._shared

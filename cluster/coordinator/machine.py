@@ -89,6 +89,7 @@ from cluster.messages import (
     SpawnFailed,
     Status,
     StatusRequest,
+    TakeoverBarrier,
     Tick,
     UsersInForce,
 )
@@ -220,6 +221,8 @@ class Coordinator:
                 | ClientBegan()
             ):
                 self._logins.take(peer, message)
+            case TakeoverBarrier():
+                self._logins.route(message)
             case ConditionRequest() | ConditionReport() | DefinitionsInForce():
                 self._conditions.take(peer, message)
             case UsersInForce():

@@ -91,6 +91,10 @@ class SessionRegistry:
         """Return the connection points that store the client's durable session: none, one, or two while it moves."""
         return list(self._homes.get(client_id, ()))
 
+    def slots_of(self, client_id: str) -> set[int]:
+        """Return the connection points at which the client is logged in or has a durable session."""
+        return {*map(slot_of, self._open.get(client_id, ())), *self._homes.get(client_id, ())}
+
     def _not_at(self, client_id: str, slot: int) -> None:
         homes = [home for home in self._homes.get(client_id, ()) if home != slot]
         if homes:

@@ -193,6 +193,7 @@ from cluster.messages.sessions import (
     SessionMessage,
     SessionOpened,
     SessionTaken,
+    TakeoverBarrier,
 )
 from cluster.messages.subscriptions import (
     Applied,
@@ -438,6 +439,7 @@ __all__ = [
     "Switch",
     "TakeValid",
     "TakenValid",
+    "TakeoverBarrier",
     "Tick",
     "ToClient",
     "Users",

@@ -76,6 +76,18 @@ class ClientBegan(Message, frozen=True, array_like=True, tag=97, gc=False):
     client_id: str
 
 
+class TakeoverBarrier(Message, frozen=True, array_like=True, tag=98, gc=False):
+    """Follows an MQTT login, and returns to its sender when the client's older connections have published their wills.
+
+    The coordinator routes the barrier through each other connection point that has a session of the client.
+    """
+
+    client_id: str
+    connection: int
+    visited: list[int]
+    """The slots of the connection points that the barrier has passed. The first is the sender."""
+
+
 SessionMessage = (
     SessionOpened
     | SessionClosed
@@ -86,4 +98,5 @@ SessionMessage = (
     | DurableMoved
     | DurableEnded
     | ClientBegan
+    | TakeoverBarrier
 )

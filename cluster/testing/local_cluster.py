@@ -82,6 +82,7 @@ class LocalCluster:
         self._sockets: dict[tuple[Peer, int], _Transport] = {}
         self._next_connection = 1
         self._servers: list[asyncio.Server] = []
+        self._mqtt_sockets: set[asyncio.Transport] = set()
         self._pump_due = False
         self._ticker: asyncio.TimerHandle | None = None
         self._closed = False
@@ -112,6 +113,9 @@ class LocalCluster:
             self._ticker.cancel()
         for transport in list(self._sockets.values()):
             transport.cut()
+        await asyncio.sleep(0)
+        for socket in list(self._mqtt_sockets):  # the event loop may end before a lingering socket closes
+            socket.abort()
         await asyncio.sleep(0)
         # A matcher's index reserves a lot of address space, so release it now rather than at garbage collection.
         self._assembly.roles.clear()
@@ -313,6 +317,8 @@ class _MqttSocket(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport), "TCP"
+        self._socket = transport
+        self._cluster._mqtt_sockets.add(transport)
         try:
             self._inner = self._cluster._open(self._peer, _ToSocket(transport), speaks="mqtt")
         except ConnectionRefusedError:
@@ -323,6 +329,7 @@ class _MqttSocket(asyncio.Protocol):
             self._inner.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._cluster._mqtt_sockets.discard(self._socket)
         if self._inner is not None:
             self._inner.close()
 

@@ -49,6 +49,11 @@ class ClientEndpoint(ABC):
         return ()
 
     @property
+    def has_unsubmitted(self) -> bool:
+        """Whether an MQTT client may have sent packets whose frames are not submitted yet."""
+        return False
+
+    @property
     def discards_durable_session(self) -> bool:
         """Whether logging in ends a durable session with the same client id, as an MQTT clean start does."""
         return False

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 
 from cluster.config import Config
 from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -54,7 +56,9 @@ class Login:
         durable_sessions: DurableSessions,
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
+        takeovers: Takeovers,
     ) -> None:
+        self._takeovers = takeovers
         self._flow = config.flow
         self._membership = membership
         self._table = table
@@ -139,6 +143,9 @@ class Login:
         """Attach a new or resumed session to the connection. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         older = self._table.by_client_id.get(hello.client_id)
+        if older is not None and connection.is_mqtt and self._takeovers.must_wait(connection, older):
+            self._takeovers.after_packets(older, partial(self._enter_later, connection, hello))
+            return
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
         if hello.durable and self._resident_sessions.find(hello.client_id) is None and self._resident_sessions.full:
@@ -149,7 +156,6 @@ class Login:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.endpoint.discards_durable_session:
             self.end_durable(hello.client_id)
-            self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
         window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection = connection.number
@@ -167,9 +173,37 @@ class Login:
             self._users[connection.counted] += 1
         self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
-        if session.durable is None:
+        if session.durable is None and not connection.is_mqtt:
             self._sessions.welcome(session, False, [])
         self._out.append(Send(COORDINATOR_PEER, SessionOpened(hello.client_id, session.key, hello.instance)))
+        if connection.endpoint.discards_durable_session:  # after SessionOpened, which closes that session's connection
+            self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
+        session.awaits_takeover = connection.is_mqtt
+        if connection.is_mqtt:
+            session.greeting = session.greeting or (False, [])
+            self._takeovers.after_wills(connection.number, hello.client_id, partial(self._welcome, connection))
+
+    def _enter_later(self, connection: Connection, hello: frames.Hello) -> None:
+        """Repeat a login that has waited for the client's older connection."""
+        if connection.number in self._table.connections:
+            try:
+                self.enter(connection, hello)
+            except Refusal as refusal:
+                self._connections.refuse(connection, refusal.bye)
+        if hello.durable:
+            self._not_begun(hello.client_id)
+
+    def _welcome(self, connection: Connection) -> None:
+        """Complete an MQTT client's login after the takeover, unless the connection has closed."""
+        session = connection.session
+        if session is None:
+            return
+        session.awaits_takeover = False
+        if session.durable is None:
+            session.greeting = None
+            self._sessions.welcome(session, False, [])
+        else:
+            self._durable_sessions.greet(session)
 
     def renew(self, connection: Connection, session: Session, token: str) -> None:
         """Extend a login with a new token, and apply the token's role to the session."""
@@ -178,6 +212,14 @@ class Login:
         if connection.permission != session.permission:
             self._receive_permissions.hold(session, connection.permission)
         self._out.write(session, answer)
+
+    def began_elsewhere(self, client_id: str) -> None:
+        """Handle a clean start at another connection point, once the takeover has closed the connection here."""
+        older = self._table.by_client_id.get(client_id)
+        if older is None:
+            self.end_durable(client_id)
+        else:
+            self._takeovers.after_packets(older, partial(self.end_durable, client_id))
 
     def end_durable(self, client_id: str) -> None:
         """End a client's durable session after an MQTT clean start, unless the client has reconnected to it."""

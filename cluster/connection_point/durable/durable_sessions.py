@@ -168,7 +168,7 @@ class DurableSessions:
         confirmed the session's subscription changes.
         """
         greeting = session.greeting
-        if greeting is None:
+        if greeting is None or session.awaits_takeover:
             return
         durable = session.as_durable
         self._changes.update_groups(session)

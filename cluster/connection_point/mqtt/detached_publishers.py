@@ -6,7 +6,7 @@ and recoveries treat it like any other publication.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 
 from cluster.connection_point.clients.sessions import Sessions
@@ -36,6 +36,12 @@ class DetachedPublishers:
         self._intake = intake
         self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
         self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
+        self._pending: Counter[str] = Counter()
+        """The number of unacknowledged publications, by client id."""
+
+    def has_pending(self, client_id: str) -> bool:
+        """Return whether a publication on behalf of the client is not yet acknowledged."""
+        return client_id in self._pending
 
     def publish(
         self,
@@ -59,6 +65,7 @@ class DetachedPublishers:
             publications=ClientPublications(key, is_mqtt=True, granted_window=1),
         )
         self._intake.begin(number, session)
+        self._pending[client.client_id] += 1
         self._waiting.append((session, publication, done))
         if not self._membership.recovering:
             self._send_waiting()
@@ -99,5 +106,8 @@ class DetachedPublishers:
                 continue
             self._intake.disconnected(session)
             self._intake.end(session)
+            self._pending[session.client_id] -= 1
+            if not self._pending[session.client_id]:
+                del self._pending[session.client_id]
             if done is not None:
                 done()

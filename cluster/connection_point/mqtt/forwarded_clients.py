@@ -54,6 +54,7 @@ class ForwardedClients:
         endpoint = self.endpoints.get(key)
         if endpoint is None:
             return  # the connection has already ended here
+        endpoint.is_starting = message.identity is not None
         self._turns.submit(endpoint.connection, _decode_client_frames(message.data))
         if message.ended:
             self.endpoints.pop(key, None)
@@ -75,6 +76,12 @@ class ForwardedEndpoint(ClientEndpoint):
         self._key = key
         self.connection = connections.new(number, self, *identity)
         self.connection.is_mqtt = True
+        self.is_starting = True
+        """Only Hello has arrived. Packets that the client sent before CONNACK come with the next frames."""
+
+    @property
+    def has_unsubmitted(self) -> bool:
+        return self.is_starting
 
     def send(self, frame: ServerFrame) -> None:
         self._relay([frame], ended=False)

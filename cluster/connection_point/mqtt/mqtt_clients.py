@@ -207,6 +207,10 @@ class MqttEndpoint(SocketEndpoint):
     def discards_durable_session(self) -> bool:
         return not self._protocol.is_persistent
 
+    @property
+    def has_unsubmitted(self) -> bool:
+        return self._protocol.waits_to_publish or bool(self._link.to_broker)
+
     def received_from_home(self, message: ToClient) -> None:
         """Handle the frames for this client from the connection point that stores its session."""
         assert self._home is not None, "a message for a client that is not forwarded"

@@ -1,0 +1,131 @@
+"""Orders an MQTT client's new connection after its old one, at any connection point.
+
+A device that reconnects publishes `Online`, and the will of its old connection says `Offline`. The will must come
+first. So CONNACK waits until the old connection is closed and its will is acknowledged [3.1.4-3]:
+
+1. The new connection point reports the login, and the coordinator tells the others to close their older sessions.
+2. A TakeoverBarrier follows on the same lanes. The coordinator routes it through each connection point that has a
+   session of the client, and finally back to the sender. Each holds the barrier until its wills are acknowledged.
+
+The old connection may itself have packets that wait, if the device sent them without waiting for CONNACK. It is taken
+over only when these are handled.
+
+Every wait ends after WAIT_MS, so a crashed process delays a login but cannot prevent it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import COORDINATOR_PEER, Send, SessionClosed, TakeoverBarrier
+
+WAIT_MS: Final = 2000
+
+Action = Callable[[], None]
+
+
+class _Waiting(NamedTuple):
+    is_blocked: Callable[[], bool]
+    action: Action
+    since_ms: int
+
+
+class Takeovers:
+    """Delays logins and takeovers until the client's older connection is finished."""
+
+    def __init__(
+        self, clock: Clock, membership: Membership, table: ClientTable, out: Output, publishers: DetachedPublishers
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._publishers = publishers
+        self._waiting: list[_Waiting] = []
+        self._barriers: dict[int, tuple[Action, int]] = {}
+        """For each connection whose barrier is in flight, oldest first: what completes its login, and since when."""
+        self._closing: set[str] = set()
+        """The ids of clients that have logged in elsewhere, and whose connection here is about to be closed."""
+
+    def must_wait(self, connection: Connection, older: Session) -> bool:
+        """Return whether a new connection must let the older one handle its received packets first."""
+        return self._is_busy(older) and self._clock.now_ms - connection.heard_ms < WAIT_MS
+
+    def after_packets(self, older: Session, action: Action) -> None:
+        """Call `action` once the session's connection has handled the packets that it has received."""
+        self._when(partial(self._is_busy, older), action)
+
+    def close_after_packets(self, older: Session, close: Action) -> None:
+        """Call `close` like `after_packets`, and hold the barriers of the client's new connection until then."""
+        number = older.connection
+
+        def finish() -> None:
+            self._closing.discard(older.client_id)
+            if older.connection == number and number in self._table.connections:
+                close()
+
+        self._closing.add(older.client_id)
+        self.after_packets(older, finish)
+
+    def report_closed(self, session: Session) -> None:
+        """Report a logout to the coordinator once the will is acknowledged, so that barriers come here until then."""
+
+        def report() -> None:
+            if self._table.by_client_id.get(session.client_id) is not session:  # else a durable session was resumed
+                self._out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
+
+        self._when(partial(self._publishers.has_pending, session.client_id), report)
+
+    def after_wills(self, connection: int, client_id: str, action: Action) -> None:
+        """Call `action` once the client's older connections are closed and their wills are acknowledged."""
+        view, slot = self._membership.view, self._membership.slot
+        finish = partial(self._when, partial(self._publishers.has_pending, client_id), action)
+        if view is None or all(one == slot for one in view.connection_points):
+            finish()
+        else:
+            self._barriers[connection] = finish, self._clock.now_ms
+            self._out.append(Send(COORDINATOR_PEER, TakeoverBarrier(client_id, connection, [slot])))
+
+    def received(self, barrier: TakeoverBarrier) -> None:
+        """Complete the login that sent the barrier, or pass on another connection point's barrier."""
+        client_id, slot = barrier.client_id, self._membership.slot
+        if barrier.visited[0] != slot:
+            passed = Send(COORDINATOR_PEER, TakeoverBarrier(client_id, barrier.connection, [*barrier.visited, slot]))
+            self._when(
+                lambda: client_id in self._closing or self._publishers.has_pending(client_id),
+                partial(self._out.append, passed),
+            )
+        elif barrier.connection in self._barriers:
+            self._barriers.pop(barrier.connection)[0]()
+
+    def step(self) -> None:
+        """Run the actions that no longer have to wait."""
+        oldest_ms = self._clock.now_ms - WAIT_MS
+        while self._barriers and self._barriers[first := next(iter(self._barriers))][1] <= oldest_ms:
+            self._barriers.pop(first)[0]()
+        waiting, self._waiting = self._waiting, []
+        for one in waiting:
+            if one.since_ms > oldest_ms and one.is_blocked():
+                self._waiting.append(one)
+            else:
+                one.action()
+
+    def _when(self, is_blocked: Callable[[], bool], action: Action) -> None:
+        if is_blocked():
+            self._waiting.append(_Waiting(is_blocked, action, self._clock.now_ms))
+        else:
+            action()
+
+    def _is_busy(self, session: Session) -> bool:
+        connection = None if session.connection is None else self._table.connections.get(session.connection)
+        if connection is None or not connection.is_mqtt:
+            return False
+        return bool(connection.backlog) or connection.endpoint.has_unsubmitted
