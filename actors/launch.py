@@ -43,6 +43,7 @@ from cluster.client.address import join_url, parse_address
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR
+from cluster.readings.devices import with_devices
 
 __all__ = ["Broker", "launch", "prepare_environment", "read_status"]
 
@@ -111,6 +112,7 @@ async def launch(
     progress = StepProgress(say)
     progress.step("waiting for the processes of an earlier cluster to end")
     try:
+        config = with_devices(config)
         await check_start(config)
         taken = None if say is None else metrics_port_taken(config)
         if say is not None and taken is not None:

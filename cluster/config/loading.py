@@ -16,6 +16,7 @@ from cluster.config.sections import (
     ChainedCondition,
     Config,
     LaneTls,
+    MqttDevices,
     TlsFiles,
 )
 from cluster.errors import ConfigError
@@ -111,6 +112,10 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     config = msgspec.structs.replace(config, lanes=lanes)
     listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]
     config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, listeners=listeners))
+    if devices := config.mqtt.devices:
+        devices = MqttDevices(devices) if isinstance(devices, str) else devices
+        devices = msgspec.structs.replace(devices, file=from_folder(devices.file or None) or "")
+        config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, devices=devices))
     if not config.directory.is_absolute():
         directory = kept_directory(path) or folder / config.directory
         config = msgspec.structs.replace(config, data_directory=str(directory))

@@ -28,6 +28,9 @@ MAX_COPIES = 64
 
 Count = Annotated[int, Meta(ge=1, le=MAX_SLOTS)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
+PresetName = Literal[
+    "the-things-stack", "chirpstack", "zigbee2mqtt", "tasmota", "shelly", "owntracks", "sensor.community", "fiware"
+]
 Positive = Annotated[int, Meta(ge=1)]
 
 Strategy = Literal["waves", "all_at_once", "stop_swap"]
@@ -145,16 +148,44 @@ class MqttListener(ClientPort, frozen=True):
 
 
 class MqttPayload(Settings, frozen=True):
-    """How to convert the payloads of some MQTT topics to attributes (see `cluster/mqtt/payloads.py`).
+    """How to convert the payloads of some MQTT topics to attributes (see docs/reference/payloads.md).
 
     topic: An MQTT topic filter. A level written as `{name}` becomes an attribute.
-    root: The dotted path to the part of a JSON payload that contains the readings.
+    root: The dotted path to the part of a payload that contains the readings.
     value: The attribute name for a payload that is a single value. `{name}` is replaced by that topic level.
+    preset: Built-in values for the other keys, for one kind of device.
+    format: The payload format. `auto` detects it, and `none` leaves the payload undecoded.
+    attributes: Attributes to copy from a topic level or a path in the payload. Of several paths, the first with a value
+    applies.
+    numbers: The attributes whose text is converted to a number. true converts all text that is clearly a number.
+    lists: false skips the values in lists.
+    timezone: The IANA time zone of a `time` that has no zone.
     """
 
-    topic: str
+    topic: str = ""
     root: str = ""
     value: str = "value"
+    preset: PresetName | None = None
+    format: Literal["auto", "json", "senml", "influx", "ultralight", "cbor", "msgpack", "sparkplug", "none"] = "auto"
+    attributes: dict[str, str | list[str]] = {}
+    numbers: bool | list[str] = False
+    lists: bool = True
+    timezone: str = "UTC"
+
+
+class MqttDevices(Settings, frozen=True):
+    """A table that adds attributes, such as a position, to the MQTT messages of the devices that it lists.
+
+    file: A CSV file with one row per device. It is read when the cluster starts.
+    key: The column, and attribute, that identifies a device. By default it is the first column.
+    decimal: The file's decimal mark, if the file is ambiguous.
+    rows: Each device's attributes, by identifier. They are read from `file` if one is given.
+    """
+
+    file: str = ""
+    key: str = ""
+    decimal: Literal[".", ","] | None = None
+    rows: dict[str, dict[str, bool | int | float | str | None]] = {}
 
 
 class MqttSettings(Settings, frozen=True):
@@ -170,9 +201,10 @@ class MqttSettings(Settings, frozen=True):
     from the broker's own host are always allowed.
     where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
     disables content filters.
-    payloads: Payload mappings, each like `{topic: "v3/{app}/devices/{device}/up", root: uplink_message.decoded_payload,
-    value: "{device}"}`. The first whose `topic` matches applies. By default, the fields of a JSON object become
-    attributes (nested ones with dotted names), and a single value becomes `value`.
+    payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or `{topic: "air/{station}",
+    root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule, the format is detected.
+    devices: A CSV file that gives fixed sensors a position and other attributes. Its first column identifies the
+    device; `{file: FILE, key: COLUMN}` names another column.
     separate_copies: Client id patterns (`*` is a wildcard) of clients that receive a separate message for each matching
     subscription that has an identifier. Node-RED needs this, because it drops messages with several identifiers.
     keep_alive_s_max: Maximum keep-alive. MQTT 5 clients that request a longer one, or none, are assigned this value.
@@ -189,6 +221,7 @@ class MqttSettings(Settings, frozen=True):
     keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
     sys_interval_s: Annotated[int, Meta(ge=1)] = 10
     listeners: list[MqttListener] = []
+    devices: str | MqttDevices | None = None
 
 
 class RaySettings(Settings, frozen=True):

@@ -8,7 +8,7 @@ reader              splits a byte stream into packets, and decodes PUBLISH
 decoding            decodes all other packets
 encoding            encodes packets
 topics              validates and matches topics, and converts topic filters to content filters
-payloads            converts topics and payloads to attributes, and back
+payloads            converts an SDK publication to a topic and a payload
 subscription_text   parses a subscription's text, which may include a content filter
 
 connection          the state machine of one client, which uses the modules below

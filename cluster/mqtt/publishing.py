@@ -199,9 +199,13 @@ class MqttPublishing:
         else:
             carried = content_attributes(_content(packet), settings.string_bytes)
         if len(carried) < settings.attributes:
-            data = _encode(carried | self._payloads.attributes(packet.topic, packet.payload, len(carried)))
+            content_type = packet.properties.content_type
+            data = _encode(
+                carried | self._payloads.attributes(packet.topic, packet.payload, len(carried), content_type)
+            )
             if len(data) <= settings.publication_bytes:
                 return data
+            self._payloads.record_too_large(packet.topic, packet.payload)
             data = _encode({**carried, "topic": packet.topic})
             if len(data) <= settings.publication_bytes:
                 return data

@@ -1,12 +1,12 @@
-"""Find and overwrite attribute values in an MQTT JSON payload, to enforce the values that the publisher's role fixes.
+"""Finds and overwrites attribute values in an MQTT payload, to enforce the values that the publisher's role fixes.
 
 Subscribers read the payload, but permissions see only the attributes extracted from it. The two can differ if a name
-occurs twice, in a list, outside a payload rule's `root`, or beyond the publication limits, or if the subscriber's JSON
-parser is more lenient than the broker's. `stated_values` therefore finds every value that a lenient parser could read
-for a name, and `with_values` replaces them all.
+occurs twice, in a batch of readings, outside a payload rule's `root`, or beyond the publication limits, or if the
+subscriber's parser is more lenient than the broker's. `stated_values` therefore finds every value that a lenient parser
+of any supported format could read for a name. `with_values` replaces them, which is possible only in a JSON object.
 
-Names are searched in the top-level object and in each object on the path to the root, with dots for nested objects. The
-same name in any other nested object is a different attribute.
+Names are searched in the top-level object and in each object on the path to the root, with dots for nested objects and
+list indexes. The same name in any other nested object is a different attribute.
 """
 
 from __future__ import annotations
@@ -14,69 +14,173 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from cluster.errors import NotPermittedError
+from cluster.payloads.binary import mentions
+from cluster.payloads.decoded import DECODED_BYTES, Batch, TooLargeError, UndecodableError
+from cluster.payloads.flattening import NAME_KEYS, SENSOR_COMMUNITY_LIST, key_name, named_values
+from cluster.payloads.formats import DECODERS, binary_candidates
+from cluster.payloads.mapping import child
+from cluster.payloads.senml import resolve_pack
+from cluster.payloads.text import PADDING, repaired_json, to_text
 
 Root = tuple[str, ...]
 """The path of keys to the part of a payload that contains the readings."""
+Stated = dict[str, list[Any]]
+"""Every value that a payload has for each name. Objects and lists are returned as they were decoded."""
 
 _Members = dict[str, msgspec.Raw]
+
+_NAMING_KEYS: Final = frozenset({*NAME_KEYS, "n", "bn"})
+_SENML_KEYS: Final = frozenset("n bn bt bu bv bs v vs vb s -6 -5 -4 -3 -2 0 2 3 4 5".split())  # noqa: SIM905
+_ESCAPED_IN_TEXT = re.compile(r"[ ,=\\]|[^\x00-\x7f]")
 
 # An object becomes a tuple of pairs, which keeps duplicate names. NaN and control characters are accepted.
 _parse_leniently = json.JSONDecoder(object_pairs_hook=tuple, strict=False).raw_decode
 _decode_members = msgspec.json.Decoder(_Members).decode
 _encode = msgspec.json.encode
-_BEFORE_JSON = " \t\r\n\ufeff"
 
 
-def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str]) -> dict[str, list[Any]]:
-    """Return every value of these names in a JSON object or list of objects. Nested objects are returned as tuples.
+def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str], formats: Collection[str]) -> Stated:
+    """Return every value of these names, in each stateless format that the payload may have.
+
+    Args:
+        formats: The formats that the payload's rules declare. The others are detected.
 
     Raises:
-        NotPermittedError: The payload is malformed JSON that may contain one of the names.
+        NotPermittedError: The payload cannot be decoded completely, and may contain one of the names.
     """
-    text = payload.decode(json.detect_encoding(payload), "replace").lstrip(_BEFORE_JSON)
-    if not text.startswith(("{", "[")):
-        return {}
-    try:
-        document, end = _parse_leniently(text)
-    except (ValueError, RecursionError):
-        document, end = (), 0
-    if end < len(text):
-        _check_unparsed(text[end:], names)
-    stated: dict[str, list[Any]] = {}
-    for outermost in document if type(document) is list else (document,):
-        for pairs in _objects_on_paths(outermost, roots):
-            for name in names:
-                for value in _values_of(pairs, name):
-                    stated.setdefault(name, []).append(value)
+    documents, is_json = _json_documents(to_text(payload), names)
+    if not is_json and (encoding := json.detect_encoding(payload)) not in ("utf-8", "utf-8-sig"):
+        text = payload.decode(encoding, "replace").strip(PADDING)  # as Python's parser reads it, perhaps as UTF-32
+        documents += _json_documents(text, names)[0]
+    for name in () if is_json else binary_candidates(payload):
+        documents += _binary_documents(payload, name, names)
+    for name in ("influx", "ultralight"):
+        if name in formats or not is_json:
+            documents += _text_documents(payload, name, names)
+    stated: Stated = {}
+    for document in documents:
+        add_stated(stated, document, roots, names)
     return stated
 
 
-def _check_unparsed(text: str, names: Collection[str]) -> None:
-    for name in names:
-        if re.search(rf"""{re.escape(name.rpartition(".")[2])}["']?\s*:|\\u[0-9a-fA-F]{{4}}""", text):
+def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Collection[str]) -> None:
+    """Add every value that a decoded payload has for these names. Raises NotPermittedError if some are ambiguous."""
+    if type(document) is Batch:
+        for one in document.readings:
+            add_stated(stated, (*one.values, *one.source, *[("time", one.time_s)] * bool(one.time_s)), roots, names)
+        return
+    for node in _nodes_on_paths(document, roots):
+        for name in names:
+            for value in _values_of(node, name):
+                stated.setdefault(name, []).append(value)
+        if type(node) is list:
+            try:
+                add_stated(stated, resolve_pack([_last_members(one) for one in node if _is_record(one)]), (), names)
+            except TooLargeError as error:
+                raise NotPermittedError(f"permission: the payload {error}, so it cannot be checked") from None
+
+
+def _json_documents(text: str, names: Collection[str]) -> tuple[list[Any], bool]:
+    """Return the JSON object or list with which a text starts, if any, and whether the text has nothing else."""
+    if not text.startswith(("{", "[")):
+        return [], False
+    documents, rest = _parsed(text)
+    is_complete = not rest
+    if not documents and len(text) <= DECODED_BYTES:
+        documents, rest = _parsed(repaired_json(text))
+    for name in names if rest else ():
+        key = re.escape(name.rpartition(".")[2])
+        if re.search(rf"""{key}["']?\s*:|["']{key}["']|\\u[0-9a-fA-F]{{4}}""", rest if documents else text):
             raise NotPermittedError(f"permission: the payload is malformed JSON, in which {name} cannot be checked")
+    return documents, is_complete
 
 
-def _objects_on_paths(node: Any, roots: Collection[Root]) -> Iterator[tuple[tuple[str, Any], ...]]:
-    if type(node) is tuple:
-        yield node
-        for first, *rest in filter(None, roots):
-            for key, value in node:
-                if key == first:
-                    yield from _objects_on_paths(value, (tuple(rest),))
+def _parsed(text: str) -> tuple[list[Any], str]:
+    """Parse the JSON value with which a text starts. Return a list with that value, if any, and the remaining text."""
+    try:
+        document, end = _parse_leniently(text)
+    except (ValueError, RecursionError):
+        return [], text
+    return [document], text[end:]
 
 
-def _values_of(pairs: tuple[tuple[str, Any], ...], name: str) -> Iterator[Any]:
-    for key, value in pairs:
+def _binary_documents(payload: bytes, format_name: str, names: Collection[str]) -> list[Any]:
+    try:
+        return [DECODERS[format_name](payload)]
+    except UndecodableError as error:
+        for name in names:
+            if mentions(payload, format_name, name.rpartition(".")[2]):
+                raise NotPermittedError(f"permission: the payload {error}, so {name} cannot be checked") from None
+        return []
+
+
+def _text_documents(payload: bytes, format_name: str, names: Collection[str]) -> list[Any]:
+    if (b"=" if format_name == "influx" else b"|") not in payload:
+        return []
+    try:
+        return [DECODERS[format_name](payload)]
+    except TooLargeError as error:
+        for name in names:
+            ending = re.escape(_ESCAPED_IN_TEXT.split(name)[-1]).encode()
+            if re.search(ending + (rb"=" if format_name == "influx" else rb"\s*\|"), payload):
+                raise NotPermittedError(f"permission: the payload {error}, so {name} cannot be checked") from None
+        return []
+
+
+def _members_of(node: Any) -> Collection[tuple[Any, Any]]:
+    """Return the names and values of an object, which is a tuple of pairs or a dict; none for any other node."""
+    if type(node) is dict:
+        return [(key_name(key), value) for key, value in node.items()]
+    return node if type(node) is tuple else ()
+
+
+def _last_members(node: Any) -> Any:
+    """Convert a list element to a dict. Raises NotPermittedError if parsers would disagree on its name or value."""
+    if type(node) is not tuple:
+        return node
+    members = dict(node)
+    if len(members) < len(node) and not _NAMING_KEYS.isdisjoint(members):
+        raise NotPermittedError("permission: a named value in the payload has a key twice, so it cannot be checked")
+    return members
+
+
+def _is_record(node: Any) -> bool:
+    """Return whether a list element has a SenML name, base field or value."""
+    return any(key in _SENML_KEYS for key, _ in _members_of(node))
+
+
+def _nodes_on_paths(node: Any, roots: Collection[Root]) -> Iterator[Any]:
+    """Yield the objects and lists from the top level down to each root. A list there is a batch of such objects."""
+    yield node
+    if type(node) is list:
+        for element in node:
+            if type(element) is not list:
+                yield from _nodes_on_paths(element, roots)
+    for first, *rest in filter(None, roots):
+        children = [child(node, first)] if type(node) is list else [v for key, v in _members_of(node) if key == first]
+        for inner in children:
+            yield from _nodes_on_paths(inner, (tuple(rest),))
+
+
+def _values_of(node: Any, name: str) -> Iterator[Any]:
+    members = _members_of(node)
+    if type(node) is list:
+        members = list(named_values(map(_last_members, node)))
+        if (element := child(node, index := name.partition(".")[0])) is not None:
+            members.append((index, element))
+    for key, value in members:
         if key == name:
             yield value
-        elif type(value) is tuple and name.startswith(f"{key}."):
-            yield from _values_of(value, name[len(key) + 1 :])
+        elif type(value) in (tuple, dict, list):
+            if name.startswith(f"{key}."):
+                yield from _values_of(value, name[len(key) + 1 :])
+            elif key == SENSOR_COMMUNITY_LIST and type(value) is list:
+                yield from (one for key, one in named_values(map(_last_members, value)) if key == name)
 
 
 def with_values(

@@ -3,7 +3,8 @@
     attributes        `set` overwrites the client's values, then the filter is evaluated. The map is re-encoded, so
                       that a duplicate key cannot preserve an overwritten value.
     JSON payloads     receive the values of `set` and keep their structure (`payload_binding.py`).
-    other payloads    stay unchanged, and the values of `set` are added as user properties.
+    other payloads    stay unchanged, and the values of `set` are added as user properties. A different value for
+                      the same name, in any format that the broker decodes, is a violation.
     user properties   are removed if `set` has the same name.
     the filter        must also match every other value that the payload or a user property has for its attributes.
     the topic         must agree with the role's attributes if a payload rule extracts them from topic levels.
@@ -14,7 +15,7 @@ A publication that violates the role and cannot be rewritten is refused.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import product
 from math import prod
 from typing import Any, Final
@@ -24,11 +25,16 @@ import msgspec
 from cluster.errors import NotPermittedError
 from cluster.language.holds import conjunction_holds, normal_matches
 from cluster.language.normal import GeoAtom, NormalForm
-from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import DIGEST_PREFIX, retained_key
 from cluster.mqtt.rule_results import property_text
 from cluster.mqtt.topics import is_topic
-from cluster.users.payload_binding import stated_values, with_values
+from cluster.payloads.decoded import UndecodableError
+from cluster.payloads.flattening import encoded_bytes
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import TopicMeaning
+from cluster.payloads.sparkplug import is_sparkplug_topic
+from cluster.payloads.text import short_text
+from cluster.users.payload_binding import Stated, add_stated, stated_values, with_values
 from cluster.wire.content import Content, content_attributes, take_content
 from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
@@ -38,6 +44,7 @@ READINGS_MAX: Final = 256
 """Maximum value combinations checked against the role's filter when a message has several values per attribute."""
 
 _TOPIC: Final = "topic"
+_SCALARS: Final = (bool, int, float, str, type(None))
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_values = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
@@ -78,33 +85,33 @@ class PublishingRights:
         if not is_mqtt and HIDDEN in "".join(own) and any(name.startswith(HIDDEN) for name in own):
             raise NotPermittedError("permission: names that begin with a null character are reserved for the broker")
         content = take_content(values) if is_mqtt else None
-        carried: dict[str, str] = {}
-        if content is None:
-            values |= self._set
-            self._check(values)
-        else:
-            carried = self._bind(content, values, payloads)
+        if content is not None:
+            return _encode(self._bound(content, values, payloads))
+        values |= self._set
+        self._check(values)
         self._check_topic(values, payloads)
-        attributes = own | self._packed
-        return _encode(attributes if content is None else carried | {name: attributes[name] for name in values})
+        return _encode(own | self._packed)
 
     def _check(self, values: Mapping[str, Any]) -> None:
         if self._form != EVERYWHERE and not normal_matches(self._form, values):
             raise NotPermittedError(f"permission: this user publishes only {self._text}")
 
-    def _bind(self, content: Content, values: dict[str, Any], payloads: PayloadReader) -> dict[str, str]:
-        """Apply the role to an MQTT message. Update its attributes (`values`), and return the re-encoded payload."""
-        meaning = payloads.meaning(str(values.get(_TOPIC, "")))
-        roots = {meaning.root, payloads.meaning(self._topic).root if self._topic else meaning.root}
-        names = [*self._written, *self._tested]
-        stated = stated_values(content.payload, roots, names) if names else {}
+    def _bound(self, content: Content, values: dict[str, Any], payloads: PayloadReader) -> dict[str, Any]:
+        """Apply the role to an MQTT message that has the attributes `values`. Return the publication's attributes."""
+        topic = str(values.get(_TOPIC, ""))
+        meaning = payloads.meaning(topic)
+        topics = (
+            {topic: meaning} if self._topic is None else {self._topic: payloads.meaning(self._topic), topic: meaning}
+        )
+        stated = self._stated(content.payload, topics, values, payloads)
         if self._written:
-            if meaning.value in values and meaning.value not in meaning.attributes:
-                stated.setdefault(meaning.value, [values[meaning.value]])  # a payload that is a single value
-            content = self._with_set(content, roots, stated)
-            objects = tuple(f"{name}." for name in self._written if tuple in map(type, stated.get(name, ())))
-            for name in [name for name in values if name.startswith(objects)] if objects else ():
-                del values[name]  # it belonged to a nested object that `set` has replaced
+            is_contradicted = bool(self._contradicted(stated, _same))
+            content = self._with_set(content, topics, is_contradicted)
+            if is_contradicted or not meaning.is_plain:
+                values = self._read_again(topic, content, payloads)
+                stated = self._stated(content.payload, topics, values, payloads)
+            if false := self._contradicted(stated, _same_as_text):
+                raise NotPermittedError(f"permission: the message has another {false[0]}, which cannot be replaced")
         values |= self._set
         carried = content_attributes(content, payloads.string_bytes)
         excess = len(carried) + len(values) - payloads.attributes_max
@@ -112,24 +119,86 @@ class PublishingRights:
             needed = {*self._set, *self._tested, *meaning.attributes, _TOPIC}
             for name in [name for name in values if name not in needed][-excess:]:
                 del values[name]
-                payloads.left_out += 1
+                payloads.losses.skipped += 1
         self._check(values)
         self._check_readings(values, stated, content)
-        return carried
+        self._check_topic(values, payloads)
+        return carried | values
 
-    def _with_set(self, content: Content, roots: set[tuple[str, ...]], stated: dict[str, list[Any]]) -> Content:
-        written = self._written
-        false = [name for name, value in written.items() if not all(_same(value, one) for one in stated.get(name, ()))]
-        payload = with_values(content.payload, roots, written, is_contradicted=bool(false))
+    def _read_again(self, topic: str, content: Content, payloads: PayloadReader) -> dict[str, Any]:
+        """Return the attributes of a rewritten message, so that none is derived from a value that `set` replaced."""
+        values = payloads.attributes_again(topic, content.payload, content.content_type, self._user, self._set)
+        return values if encoded_bytes(values) <= payloads.space_bytes(topic, content.payload) else {_TOPIC: topic}
+
+    def _stated(
+        self, payload: bytes, topics: Mapping[str, TopicMeaning], values: Mapping[str, Any], payloads: PayloadReader
+    ) -> Stated:
+        """Return every value that a message has for the attributes that the role sets or tests.
+
+        Args:
+            topics: The message's topic and the topic that the role sets, each with its payload rule.
+            values: The message's attributes.
+        """
+        names = [*self._written, *self._tested]
+        if not names:
+            return {}
+        meaning = topics[values.get(_TOPIC, "")]
+        mapping = meaning.mapping
+        paths = (
+            names if mapping is None else {*names, *(one for name in names for one in mapping.sources.get(name, ()))}
+        )
+        roots = {one.root for one in topics.values()}
+        formats = {one.format for one in topics.values()}
+        stated = stated_values(payload, roots, paths, formats)
+        for topic, one in topics.items():
+            if one.format == "sparkplug" or is_sparkplug_topic(topic):
+                add_stated(stated, self._sparkplug(topic, payload, payloads), roots, paths)
+        if meaning.value in self._written and meaning.value in values and meaning.value not in meaning.attributes:
+            stated.setdefault(meaning.value, [values[meaning.value]])  # a payload that is a single value
+        if mapping is None:
+            return stated
+        # A name also stands for the first of its paths that has a value, unless the device table provides the name.
+        levels = meaning.attributes if self._topic is None else {}
+        row = payloads.devices.row(values.get(payloads.devices.key)) if payloads.devices is not None else {}
+        mapped: Stated = {}
+        for name in names:
+            found = stated.get(name, [])
+            for path in mapping.sources.get(name, ()):
+                written = [levels[path]] if path in levels else stated.get(path, [])
+                copied = [one for one in written if one is not None and one == one]  # neither null nor NaN
+                if copied:
+                    found = [*found, *([row[name]] if name in row else copied)]
+                    break
+            mapped[name] = [mapping.converted(name, one) for one in found]
+        return mapped
+
+    def _sparkplug(self, topic: str, payload: bytes, payloads: PayloadReader) -> Any:
+        """Decode a Sparkplug B payload, or return None for text. Raises NotPermittedError if metrics stay unknown."""
+        try:
+            batch = payloads.sparkplug.decode(topic, payload, self._user)
+        except UndecodableError as error:
+            if payload.startswith(b"{") or short_text(payload):
+                return None
+            raise NotPermittedError(f"permission: the payload {error}, so it cannot be checked") from None
+        if batch.skipped:
+            raise NotPermittedError("permission: the payload has aliases that no birth message has declared")
+        return batch
+
+    def _contradicted(self, stated: Stated, same: Callable[[Any, Any], bool]) -> list[str]:
+        """Return the names that the role sets and for which the message has another value."""
+        written = self._written.items()
+        return [name for name, value in written if not all(same(value, one) for one in stated.get(name, ()))]
+
+    def _with_set(self, content: Content, topics: Mapping[str, TopicMeaning], is_contradicted: bool) -> Content:
+        written, roots = self._written, {one.root for one in topics.values()}
+        payload = with_values(content.payload, roots, written, is_contradicted=is_contradicted)
         properties = tuple(pair for pair in content.user_property if pair[0] not in written)
         if payload is None:
-            if false:
-                raise NotPermittedError(f"permission: the payload has another {false[0]}, and is not a JSON object")
             payload = content.payload
             properties = (*((property_text(name), property_text(one)) for name, one in written.items()), *properties)
         return msgspec.structs.replace(content, payload=payload, user_property=properties)
 
-    def _check_readings(self, values: dict[str, Any], stated: dict[str, list[Any]], content: Content) -> None:
+    def _check_readings(self, values: dict[str, Any], stated: Stated, content: Content) -> None:
         """If a message has several values for an attribute, refuse it unless the role allows every combination."""
         choices: dict[str, list[Any]] = {}
         for name in self._tested:
@@ -139,7 +208,9 @@ class PublishingRights:
                 text for key, text in content.user_property if key == name and text not in map(property_text, own)
             ]
             if others:
-                choices[name] = own + others
+                # A filter treats all lists, objects and other non-attribute values alike.
+                scalars = (one if type(one) in _SCALARS else () for one in others)
+                choices[name] = own + [one for _, one in dict.fromkeys((type(one), one) for one in scalars)]
         if not choices:
             return
         if prod(map(len, choices.values())) > READINGS_MAX or not all(
@@ -186,6 +257,13 @@ class PublishingRights:
 
 def _same(one: Any, other: Any) -> bool:
     return type(one) is type(other) and one == other  # compare types too, because 1 == True
+
+
+def _same_as_text(one: Any, other: Any) -> bool:
+    """Return whether two values are spelled alike. Topic levels and some formats cannot distinguish 28 from "28"."""
+    if type(one) is type(other) or type(other) not in _SCALARS or str not in (type(one), type(other)):
+        return _same(one, other)
+    return str(one).lower() == str(other).lower() if bool in (type(one), type(other)) else str(one) == str(other)
 
 
 def _attributes_of(form: NormalForm) -> set[str]:

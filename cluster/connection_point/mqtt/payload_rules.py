@@ -2,11 +2,23 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from cluster.config import Config
-from cluster.mqtt.payloads import PayloadReader, PayloadRule
+from cluster.config.mqtt_limits import mqtt_limits
+from cluster.errors import ConfigError
+from cluster.mqtt.link import MqttSettings
+from cluster.payloads.devices import DeviceTable
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
 
 
 def payload_reader(config: Config) -> PayloadReader:
-    """Return the reader for the configured rules and limits. Raises ConfigError for an invalid rule."""
-    rules = tuple(PayloadRule(one.topic, one.root, one.value) for one in config.mqtt.payloads)
-    return PayloadReader(rules, config.client_limits.attributes, config.client_limits.string_bytes)
+    """Return the reader for the configured rules, devices and limits. Raises ConfigError for an invalid rule."""
+    rules = tuple(PayloadRule(**msgspec.structs.asdict(one)) for one in config.mqtt.payloads)
+    devices, limits = config.mqtt.devices, config.client_limits
+    if isinstance(devices, str) or (devices is not None and not (devices.key and devices.rows)):
+        raise ConfigError("mqtt.devices needs a file, or a key and rows")
+    table = None if devices is None else DeviceTable(devices.key, devices.rows)
+    publication_bytes = MqttSettings(packet_bytes=mqtt_limits(config).packet_bytes).publication_bytes
+    return PayloadReader(rules, limits.attributes, limits.string_bytes, publication_bytes, table)

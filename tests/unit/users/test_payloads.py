@@ -110,7 +110,7 @@ def test_what_names_another_station_and_cannot_be_rewritten_is_refused(topic, pa
     [
         ("t", b'{"kind":"noise","kind":"air"}', ()),
         ("t", b'{"kind":["noise"]}', ()),
-        ("t", b'{"kind":"noise","t":NaN}', ()),
+        ("t", b'{"kind":"noise","kind":"air","t":NaN}', ()),
         ("t", json.dumps({f"a{n}": n for n in range(300)} | {"kind": "noise"}).encode(), ()),
         ("t", b'{"kind":"air"}', (("kind", "noise"),)),
         ("up/1", b'{"kind":"noise","a":{"b":{"kind":"air"}}}', ()),

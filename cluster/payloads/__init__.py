@@ -1,0 +1,22 @@
+"""Converts a message's topic and payload to the attributes that filters, rules and the map use.
+
+One message always becomes one publication, and subscribers receive the original payload. Decoding never refuses a
+message: a value that cannot be an attribute is skipped and counted, and a payload without any usable value is recorded
+for the console. See docs/reference/payloads.md.
+
+    reader       the entry point: applies the rule for a topic, decodes the payload and collects its attributes
+    rules        matches topics against the configured payload rules
+    presets      the built-in rules for common devices and network servers
+    mapping      copies values to standard names such as `station`, `time` and `lat`, and converts numeric text
+    devices      the table that gives fixed sensors a position and other attributes
+    flattening   converts nested objects and lists to attributes, within a publication's limits
+    formats      detects a payload's format and calls its decoder
+    decoded      what decoders return, and their common limits
+    text         decodes text, numbers and damaged JSON
+    binary       decodes CBOR and MessagePack
+    senml        resolves SenML packs
+    influx       decodes the InfluxDB line protocol
+    ultralight   decodes FIWARE's Ultralight 2.0
+    sparkplug    decodes Sparkplug B, and stores the aliases from birth messages
+    unread       samples of payloads that yielded no attributes, and the setting that would read each
+"""

@@ -1,0 +1,150 @@
+"""Converts a decoded payload's nested objects and lists to flat attributes, within the limits of a publication.
+
+An attribute's name is its path, joined by dots; a list element is named by its index. Values in lists are added last,
+shortest list first. A waveform of a thousand samples therefore displaces neither the other values nor a pair of
+coordinates.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, Final
+
+from cluster.payloads.decoded import Value
+from cluster.payloads.text import number_if_obvious
+
+NAME_BYTES: Final = 256
+NESTING: Final = 16
+LIST_BYTES: Final = 16 * 1024
+"""Maximum total size of the names and strings that come from lists."""
+INTEGER_LOWEST: Final = -(2**63)
+INTEGER_END: Final = 2**64
+NAME_KEYS: Final = ("value_type", "name", "key", "type")
+"""The keys that name the `value` in an element of a list of name-value objects."""
+SENSOR_COMMUNITY_LIST: Final = "sensordatavalues"
+"""The list in which sensor.community's firmware sends its readings. Their names get no prefix."""
+
+_VALUE_BYTES: Final = 12
+"""An upper bound for an attribute's encoded size, apart from the characters of its name and string value."""
+_STEPS_PER_ATTRIBUTE: Final = 4
+
+
+def key_name(key: Any) -> str | None:
+    """Return the name for a map key. CBOR and MessagePack also allow integers and bytes as keys."""
+    if type(key) is str:
+        return key
+    return str(key) if type(key) is int else key.decode(errors="replace") if type(key) is bytes else None
+
+
+def named_values(elements: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the name and value of each list element such as `{"name": "temp", "value": "20.5"}`."""
+    for element in elements:
+        if type(element) is dict and "value" in element:
+            for key in NAME_KEYS:
+                if type(name := element.get(key)) is str:
+                    yield name, number_if_obvious(element["value"])
+                    break
+
+
+def encoded_bytes(attributes: dict[str, Value]) -> int:
+    """Return an upper bound for the encoded size of valid attributes."""
+    texts = "".join(chain(attributes, (value for value in attributes.values() if type(value) is str)))
+    return len(texts.encode()) + _VALUE_BYTES * len(attributes)
+
+
+class Collector:
+    """Collects at most `capacity` attributes in `found`, and counts the values that it skips."""
+
+    __slots__ = ("_queued", "_string_bytes", "capacity", "found", "lists", "skipped")
+
+    def __init__(self, capacity: int, string_bytes: int) -> None:
+        self.capacity = capacity
+        self._string_bytes = string_bytes
+        self.found: dict[str, Value] = {}
+        self.skipped = 0
+        self.lists: list[tuple[int, int, str, list[Any], int]] = []
+        """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth)."""
+        self._queued = 0
+
+    def add_members(self, members: Iterable[tuple[Any, Any]], prefix: str = "", depth: int = 0) -> None:
+        """Add the scalars and nested objects among these names and values, and queue the lists.
+
+        A value is skipped if it is invalid, if its name is invalid or taken, or if the publication is full.
+        """
+        found, capacity = self.found, self.capacity
+        for key, value in members:
+            if type(key) is not str and (key := key_name(key)) is None:
+                self.skipped += 1
+                continue
+            name, kind = prefix + key, type(value)
+            if kind is dict or kind is list:
+                if depth >= NESTING or len(name) >= NAME_BYTES:
+                    self.skipped += 1
+                elif kind is dict:
+                    self.add_members(value.items(), name + ".", depth + 1)
+                else:
+                    self.queue_list(value, name + ".", depth + 1)
+            elif (
+                (value - value == 0.0 if kind is float else self.is_valid(value))  # excludes NaN and the infinities
+                and name >= "\1"  # not empty; a leading null is reserved for the payload, see `wire/content.py`
+                and name not in found
+                and len(found) < capacity
+                and name != "topic"
+                and (len(name) <= NAME_BYTES if name.isascii() else _fits(name, NAME_BYTES))
+            ):
+                found[name] = value
+            else:
+                self.skipped += 1
+
+    def queue_list(self, elements: list[Any], prefix: str = "", depth: int = 0) -> None:
+        if self._queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
+            self.skipped += len(elements)
+        elif elements:
+            self._queued += 1
+            heapq.heappush(self.lists, (len(elements), self._queued, prefix, elements, depth))
+
+    def expand_lists(self, space_bytes: int) -> None:
+        """Add the elements of the queued lists, while the attributes stay within `capacity` and `space_bytes`."""
+        found, steps = self.found, _STEPS_PER_ATTRIBUTE * self.capacity
+        scalars = len(found)
+        space_bytes = min(space_bytes - encoded_bytes(found), LIST_BYTES)
+        while self.lists:
+            length, _, prefix, elements, depth = heapq.heappop(self.lists)
+            taken = elements[: max(min(steps, self.capacity - len(found)), 0)]
+            steps -= len(taken)
+            self.skipped += length - len(taken)
+            if taken and type(taken[0]) is dict:
+                if prefix == f"{SENSOR_COMMUNITY_LIST}.":
+                    self.add_members(named_values(taken), "", depth)
+                else:
+                    self.add_members(named_values(taken), prefix, depth)
+            self.add_members(zip(map(str, range(length)), taken, strict=False), prefix, depth)
+        listed = dict(list(found.items())[scalars:])
+        if encoded_bytes(listed) > space_bytes:
+            for name, value in listed.items():
+                if (size_bytes := encoded_bytes({name: value})) <= space_bytes:
+                    space_bytes -= size_bytes
+                else:
+                    del found[name]
+                    self.skipped += 1
+
+    def add(self, name: str, value: Any) -> None:
+        self.add_members(((name, value),))
+
+    def is_valid(self, value: Any) -> bool:
+        """Return whether an attribute can have this value."""
+        kind = type(value)
+        if kind is str:
+            return len(value) <= self._string_bytes if value.isascii() else _fits(value, self._string_bytes)
+        if kind is int:
+            return bool(INTEGER_LOWEST <= value < INTEGER_END)
+        return bool(value - value == 0.0) if kind is float else kind is bool or value is None
+
+
+def _fits(text: str, limit_bytes: int) -> bool:
+    try:
+        return len(text) <= limit_bytes and len(text.encode()) <= limit_bytes
+    except UnicodeEncodeError:  # an unpaired surrogate from a JSON escape
+        return False

@@ -1,0 +1,115 @@
+"""Detects a payload's format, and calls the decoder for it.
+
+Detection needs no setting because the formats hardly overlap. A CBOR or MessagePack map is not valid UTF-8, and
+must decode completely. Text is taken for the InfluxDB line protocol or Ultralight only if it has
+their syntax and at least one number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from cluster.payloads import senml
+from cluster.payloads.binary import decode_cbor, decode_msgpack
+from cluster.payloads.decoded import Batch, UndecodableError, check_size
+from cluster.payloads.influx import decode_lines, looks_like_lines
+from cluster.payloads.text import decode_damaged_json, is_binary, number_if_obvious, short_text, to_text
+from cluster.payloads.ultralight import decode_measures, looks_like_measures
+
+CONTENT_TYPES: Final = {
+    "application/senml+json": "senml",
+    "application/senml+cbor": "senml",
+    "application/sensml+json": "senml",
+    "application/sensml+cbor": "senml",
+    "application/cbor": "cbor",
+    "application/msgpack": "msgpack",
+    "application/x-msgpack": "msgpack",
+    "application/vnd.msgpack": "msgpack",
+}
+JSON_STARTS: Final = b'{["-0123456789tfn \t\r\n'
+"""The bytes that JSON can start with. Checking them is much cheaper than a failed parse."""
+JSON_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+
+_CONTAINER_STARTS: Final = {
+    "msgpack": frozenset((*range(0x81, 0xA0), *range(0xDC, 0xE0))),
+    "cbor": frozenset(range(0x81, 0xDC)),
+}
+"""The first bytes of a non-empty map or array, and in CBOR of a tag that may enclose one."""
+
+decode_strict_json = msgspec.json.Decoder().decode
+
+
+def _decode_json(payload: bytes) -> Any:
+    try:
+        return decode_strict_json(payload)
+    except JSON_ERRORS:
+        return decode_damaged_json(_bounded_text(payload))
+
+
+def _bounded_text(payload: bytes) -> str:
+    check_size(payload)
+    return to_text(payload)
+
+
+def _decode_senml(payload: bytes) -> Batch:
+    return senml.resolve_pack(decode_cbor(payload) if "cbor" in binary_candidates(payload) else _decode_json(payload))
+
+
+DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {
+    "json": _decode_json,
+    "senml": _decode_senml,
+    "influx": lambda payload: decode_lines(_bounded_text(payload)),
+    "ultralight": lambda payload: decode_measures(_bounded_text(payload)),
+    "cbor": decode_cbor,
+    "msgpack": decode_msgpack,
+}
+"""The stateless decoders, by the name of their format. Each returns a document or raises UndecodableError."""
+
+
+def format_of_content_type(content_type: str | None) -> str | None:
+    return CONTENT_TYPES.get(content_type.partition(";")[0].strip().lower()) if content_type else None
+
+
+def binary_candidates(payload: bytes) -> list[str]:
+    """Return the binary formats in which the payload's first byte starts a map or an array."""
+    return [name for name, starts in _CONTAINER_STARTS.items() if payload and payload[0] in starts]
+
+
+def detect(payload: bytes) -> tuple[str, Any]:
+    """Return the format and document of a payload that is not valid JSON. Raises UndecodableError.
+
+    A short text or a number has the format "text".
+    """
+    if payload[:1] > b"\x80" and not _is_utf_8(payload):
+        for name in binary_candidates(payload):
+            with suppress(UndecodableError):
+                if _has_names(document := DECODERS[name](payload)):
+                    return name, document
+    text = "" if is_binary(payload) else _bounded_text(payload)
+    if text.startswith(("{", "[", '"')) or text in ("true", "false"):
+        return "json", decode_damaged_json(text)
+    if looks_like_lines(text) and _has_number(batch := decode_lines(text)):
+        return "influx", batch
+    if looks_like_measures(text) and _has_number(batch := decode_measures(text)):
+        return "ultralight", batch
+    if not text or (short := short_text(payload)) is None:
+        raise UndecodableError("is in no known format")
+    return "text", number_if_obvious(short) if short[0] < "A" else short
+
+
+def _is_utf_8(payload: bytes) -> bool:
+    return payload[0] >= 0xC2 and "\ufffd" not in payload.decode(errors="replace")
+
+
+def _has_names(document: Any) -> bool:
+    """Return whether a document is a map with names, a list that starts with one, or a SenML pack."""
+    first = document[0] if type(document) is list and document else document
+    return (type(first) is dict and any(type(key) is str for key in first)) or senml.is_pack(document)
+
+
+def _has_number(batch: Batch) -> bool:
+    return any(type(value) is not str and value == value for one in batch.readings for _, value in one.values)

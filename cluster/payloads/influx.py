@@ -1,0 +1,67 @@
+"""Decodes the InfluxDB line protocol: `measurement,tag=text field=1.5,other=2i 1772359200000000000`.
+
+The available parsers reject a whole line for one bad field such as `nan`, and drop duplicate keys, which a role's
+permission must see. The grammar is small enough for two regular expressions.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, check_count
+from cluster.payloads.text import number_of
+from cluster.timestamps import seconds_at
+
+_STRING: Final = r'"(?:[^"\\]|\\.)*"'
+_LINE = re.compile(rf'((?:[^ ,\\]|\\.)+)((?:,(?:[^ \\]|\\.)*)?) +((?:[^ "\\]|\\.|{_STRING})+)(?: +(\S+))?')
+_PAIR = re.compile(rf"((?:[^,=\\]|\\.)*)(?:=({_STRING}(?=,|$)|(?:[^,\\]|\\.)*))?,?")
+_START = re.compile(r"(?:#.*\n\s*)*(?:[^\s,=\\]|\\.)+(?:,(?:[^\s\\]|\\.)+)? (?:[^\s=\\]|\\.)+=")
+_ESCAPED_IN_NAME = re.compile(r"\\([ ,=\\])")
+_ESCAPED_IN_STRING = re.compile(r'\\(["\\])')
+_BOOLEANS: Final = {word: word[0] in "tT" for word in ("t", "T", "true", "True", "TRUE")} | dict.fromkeys(
+    ("f", "F", "false", "False", "FALSE"), False
+)
+
+
+def looks_like_lines(text: str) -> bool:
+    """Return whether the text starts with a measurement and a field name."""
+    return "=" in text and _START.match(text, 0, 4096) is not None
+
+
+def decode_lines(text: str) -> Batch:
+    """Decode each line into a reading. The tags are its source. Raises TooLargeError."""
+    check_count(text.count("\n") + text.count(","))
+    readings, skipped = [], 0
+    for written in text.split("\n"):
+        if not (line := written.strip()) or line[0] == "#":
+            continue
+        found = _LINE.fullmatch(line)
+        if found is None or "=" not in found[3]:
+            skipped += 1
+            continue
+        measurement = _unescaped(found[1])
+        fields = [(name, _field(value)) for name, value in _pairs(found[3])]
+        # Many senders write `temperature value=21.5`, where only the measurement names the quantity.
+        fields += [(measurement, value) for name, value in fields if name == "value"]
+        tags: Pairs = [(name, _unescaped(value)) for name, value in _pairs(found[2])]
+        time_s = seconds_at(number_of(found[4])) if found[4] else None
+        readings.append(Measured([("measurement", measurement), *fields], tags, time_s))
+    return Batch(readings, skipped)
+
+
+def _pairs(text: str) -> list[tuple[str, str]]:
+    return [(_unescaped(name), value) for name, value in _PAIR.findall(text) if name]
+
+
+def _unescaped(text: str) -> str:
+    return _ESCAPED_IN_NAME.sub(r"\1", text) if "\\" in text else text
+
+
+def _field(text: str) -> Any:
+    if len(text) > 1 and text[0] == text[-1] == '"':
+        return _ESCAPED_IN_STRING.sub(r"\1", text[1:-1])
+    if text in _BOOLEANS:
+        return _BOOLEANS[text]
+    number = number_of(text[:-1] if text.endswith(("i", "u")) else text)
+    return BROKEN if number is None else number

@@ -1,0 +1,124 @@
+"""Applies a payload rule's `attributes`, `numbers` and `timezone`: copies values to other names, and converts text."""
+
+from __future__ import annotations
+
+import zoneinfo
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from cluster.errors import ConfigError
+from cluster.payloads.decoded import Value
+from cluster.payloads.flattening import NAME_BYTES
+from cluster.payloads.text import number_if_obvious, number_if_possible
+from cluster.timestamps import EARLIEST, seconds_at, unambiguous_seconds_at
+
+_NUMERIC: Final = frozenset({"lat", "lon", "altitude"})
+_IDENTIFIERS: Final = frozenset({"station", "device"})
+_TIME_KEYS: Final = ("time", "received_at", "timestamp", "ts")
+_POSITION_KEYS: Final = (("latitude", "longitude"), ("lat", "lon"), ("lat", "lng"))
+_ENVELOPE_OBJECTS: Final = 64
+"""Maximum number of objects outside a rule's `root` that are searched for a position."""
+
+
+class ValueMapping:
+    """The copies and conversions of one payload rule."""
+
+    def __init__(self, sources: Mapping[str, Sequence[str]], numbers: bool | Sequence[str], timezone: str) -> None:
+        """Raise ConfigError for an invalid name or time zone.
+
+        Args:
+            sources: For each attribute, the paths from which it may be copied, in order of preference.
+            numbers: The attributes whose text is converted to a number, or True for all that clearly are numbers.
+            timezone: The IANA time zone of a `time` that has no zone.
+        """
+        for name, paths in sources.items():
+            if name == "topic" or not name or name[0] == "\0" or len(name.encode()) > NAME_BYTES:
+                raise ConfigError(f"attributes cannot have the name {name!r}")
+            if not all(paths):
+                raise ConfigError(f"attributes.{name} has an empty path")
+        try:
+            self._zone = None if timezone == "UTC" else zoneinfo.ZoneInfo(timezone)
+        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+            raise ConfigError(f"timezone {timezone!r} is not a time zone such as Europe/Madrid") from None
+        self.sources = sources
+        self._converts_all = numbers is True
+        self._numeric = frozenset(() if isinstance(numbers, bool) else numbers) | (_NUMERIC & sources.keys())
+
+    def converted(self, name: str, value: Any) -> Any:
+        """Return a payload's value as the attribute `name` holds it. An invalid `time` becomes None."""
+        if name == "time" and name in self.sources:
+            return self._seconds(value)
+        if name in self._numeric:
+            return number_if_possible(value)
+        return number_if_obvious(value) if self._converts_all and name not in _IDENTIFIERS else value
+
+    def _seconds(self, value: Any) -> float | None:
+        if type(value) not in (str, int, float) or (type(value) is int and abs(value) >= 2**64):
+            return None
+        time_s = unambiguous_seconds_at(value)
+        if time_s is not None and self._zone is not None:
+            time_s = seconds_at(value, zone=self._zone)
+        return time_s if time_s is not None and time_s >= EARLIEST else None  # earlier: the clock was never set
+
+    def convert_numbers(self, found: dict[str, Value]) -> None:
+        if self._converts_all or self._numeric:
+            found |= {
+                name: self.converted(name, value)
+                for name, value in found.items()
+                if type(value) is str and name != "time"
+            }
+
+    def candidates(self, name: str, levels: Mapping[str, str], document: Any, found: dict[str, Value]) -> Iterator[Any]:
+        """Yield the values that the paths for `name` have in the topic, the whole payload or its attributes."""
+        for path in self.sources[name]:
+            for value in (levels.get(path), value_at(document, path), found.get(path)):
+                converted = None if value is None else self.converted(name, value)
+                if converted is not None and (name not in self._numeric or type(converted) in (int, float)):
+                    yield converted
+
+
+def value_at(node: Any, path: str) -> Any:
+    """Return the value at a dotted path, or None. A key may itself contain dots, as `PM2.5` does."""
+    if type(node) is list:
+        index, dot, rest = path.partition(".")
+        node = child(node, index)
+        return value_at(node, rest) if dot else node
+    if type(node) is not dict:
+        return None
+    at = -1
+    while path not in node and (at := path.find(".", at + 1)) > 0:
+        if path[:at] in node and (value := value_at(node[path[:at]], path[at + 1 :])) is not None:
+            return value
+    return node.get(path)
+
+
+def child(node: Any, key: str) -> Any:
+    """Return an object's member, or a list's element if `key` is an index. Return None if there is none."""
+    if type(node) is list:
+        return node[int(key)] if len(key) < 10 and key.isascii() and key.isdecimal() and int(key) < len(node) else None
+    return node.get(key) if type(node) is dict else None
+
+
+def time_and_position(document: Any, content: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the time and the first position that a payload has outside `content`, the part at a rule's `root`.
+
+    Each value is yielded under its own path, and as `time`, `lat` or `lon`. Lists are not searched, because they hold
+    the positions of gateways. No position is yielded if `content` has one.
+    """
+    if type(document) is not dict:
+        return
+    for key in _TIME_KEYS:
+        if type(document.get(key)) in (str, int, float):
+            yield from ((key, document[key]), ("time", document[key]))
+    has_position = type(content) is dict and any(key in content for keys in _POSITION_KEYS for key in keys)
+    objects = [] if has_position else [("", document)]
+    for prefix, node in objects:
+        for keys in _POSITION_KEYS:
+            position = [number_if_obvious(node.get(key)) for key in keys]
+            if all(type(degrees) in (int, float) for degrees in position):
+                yield from zip((prefix + keys[0], prefix + keys[1], "lat", "lon"), position * 2, strict=True)
+                return
+        inner = ((key, value) for key, value in node.items() if type(value) is dict and value is not content)
+        for key, value in inner:
+            if len(objects) < _ENVELOPE_OBJECTS:
+                objects.append((f"{prefix}{key}.", value))

@@ -1,0 +1,114 @@
+"""Built-in payload rules for common devices and network servers.
+
+Each preset maps what its source sends to the names that the map reads by default: `station`, `time`, `lat` and `lon`,
+and `pm10` and `pm25` for particulate sensors. A gateway's position is never used as the position of a device.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Preset(NamedTuple):
+    """One topic pattern of a preset. The fields have the same meaning as in `PayloadRule`."""
+
+    topic: str
+    attributes: dict[str, list[str]]
+    root: str = ""
+    value: str = "value"
+    numbers: bool = False
+    unless: str = ""
+    """A regular expression. The pattern does not apply to a topic in which the expression is found."""
+
+
+def _position(*objects: str) -> dict[str, list[str]]:
+    """Return the mapping that takes the position from the first of these object paths that has one."""
+    spellings = {"lat": ("latitude", "lat"), "lon": ("longitude", "lon", "lng"), "altitude": ("altitude", "alt")}
+    return {name: [path + key for path in objects for key in keys] for name, keys in spellings.items()}
+
+
+_NAMED_BY_TOPIC: Final = {"station": ["device"]}
+_TASMOTA_PARTICULATES: Final = ("SDS0X1", "PMS5003", "PMS3003", "HPMA115S0", "VINDRIKTNING")
+_AIRROHR_PARTICULATES: Final = ("SDS_", "PMS_", "SPS30_", "HPM_", "NPM_", "SEN5X_", "")
+_FIWARE: Final = _NAMED_BY_TOPIC | {"time": ["TimeInstant", "time", "ts"]}
+
+PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
+    "the-things-stack": (
+        Preset(
+            "v3/{app}/devices/{device}/up",
+            {
+                "station": ["device", "end_device_ids.device_id"],
+                "time": ["received_at", "uplink_message.received_at"],
+                **_position("", "uplink_message.locations.frm-payload.", "uplink_message.locations.user."),
+                "rssi": ["uplink_message.rx_metadata.0.rssi"],
+                "snr": ["uplink_message.rx_metadata.0.snr"],
+            },
+            root="uplink_message.decoded_payload",
+        ),
+    ),
+    "chirpstack": (
+        Preset(
+            "application/{app}/device/{device}/event/up",
+            {
+                "station": ["deviceInfo.deviceName", "deviceName", "device"],
+                "time": ["time", "publishedAt", "rxInfo.0.time"],
+                **_position("", "deviceInfo.tags.", "tags."),
+                "rssi": ["rxInfo.0.rssi"],
+                "snr": ["rxInfo.0.snr", "rxInfo.0.loRaSNR"],
+            },
+            root="object",
+        ),
+    ),
+    "zigbee2mqtt": (
+        Preset(
+            "zigbee2mqtt/{device...}",
+            _NAMED_BY_TOPIC | {"time": ["last_seen"]},
+            unless=r"/(bridge|set|get)(/|$)|/availability$",
+        ),
+    ),
+    "tasmota": (
+        Preset(
+            "tele/{device}/+",
+            {
+                **_NAMED_BY_TOPIC,
+                "time": ["Time"],
+                **_position("GPS."),
+                "pm10": [*(f"{sensor}.PM10" for sensor in _TASMOTA_PARTICULATES), "SPS30.PM10"],
+                "pm25": [*(f"{sensor}.PM2.5" for sensor in _TASMOTA_PARTICULATES), "SPS30.PM2_5"],
+            },
+        ),
+    ),
+    "shelly": (
+        Preset("{device}/events/rpc", _NAMED_BY_TOPIC | {"time": ["params.ts"]}, root="params"),
+        Preset("shellies/{device}/sensor/{name}", _NAMED_BY_TOPIC, value="{name}"),
+        Preset("shellies/{device}/{name...}", _NAMED_BY_TOPIC, value="{name}", unless=r"/(command|set)$"),
+        Preset("{device}/status/{component}", _NAMED_BY_TOPIC),
+    ),
+    "owntracks": (
+        Preset(
+            "owntracks/{device...}",
+            _NAMED_BY_TOPIC | {"time": ["tst"]} | _position(""),
+            unless=r"/(cmd|dump|event|info|status|step|waypoints?)$",
+        ),
+    ),
+    "sensor.community": (
+        Preset(
+            "airrohr/#",
+            {
+                "station": ["esp8266id", "esp32id", "sensor.id"],
+                "time": ["timestamp", "GPS_timestamp"],
+                "lat": ["GPS_lat", "location.latitude"],
+                "lon": ["GPS_lon", "location.longitude"],
+                "altitude": ["GPS_height", "location.altitude"],
+                "pm10": [f"{sensor}P1" for sensor in _AIRROHR_PARTICULATES],
+                "pm25": [f"{sensor}P2" for sensor in _AIRROHR_PARTICULATES],
+            },
+        ),
+    ),
+    "fiware": tuple(
+        Preset(f"/{protocol}/+/{{device}}/attrs{level}", _FIWARE, value=value, numbers=True)
+        for level, value in (("", "value"), ("/{name}", "{name}"))
+        for protocol in ("json", "ul")
+    ),
+}
+"""The topic patterns of each preset. A rule that has its own `topic` uses the settings of the first pattern."""

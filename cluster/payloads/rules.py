@@ -1,0 +1,146 @@
+"""Matches topics against the configured payload rules. The first rule whose `topic` matches applies.
+
+topic: v3/{app}/devices/{device}/up     {name} captures a level, {name...} the rest; + and # are wildcards
+root: uplink_message.decoded_payload    the path to the readings in a payload
+value: "{name}"                         the attribute name for a scalar payload, here taken from the topic
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from cluster.errors import ConfigError
+from cluster.payloads.flattening import NAME_BYTES
+from cluster.payloads.mapping import ValueMapping
+from cluster.payloads.presets import PRESETS
+
+AUTO: Final = "auto"
+"""The format of a rule that leaves the format to be detected."""
+
+_PLACE = re.compile(r"\{([^{}/]+?)(\.\.\.)?\}")
+
+
+class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A rule for converting the payloads of matching topics. `cluster.config.MqttPayload` describes the fields."""
+
+    topic: str = ""
+    root: str = ""
+    value: str = "value"
+    preset: str | None = None
+    format: str = AUTO
+    attributes: dict[str, str | list[str]] = {}
+    numbers: bool | list[str] = False
+    lists: bool = True
+    timezone: str = "UTC"
+
+
+class TopicMeaning(msgspec.Struct, frozen=True):
+    """How one topic's messages become attributes, according to the payload rule that matches the topic."""
+
+    attributes: dict[str, str]
+    """The topic levels that the rule captures, by name."""
+    root: tuple[str, ...] = ()
+    value: str = "value"
+    format: str = AUTO
+    lists: bool = True
+    mapping: ValueMapping | None = None
+    is_plain: bool = True
+    """Whether a flat JSON object and the captured topic levels are already the complete attributes."""
+
+
+class CompiledRule:
+    """A payload rule whose topic pattern is compiled to a regular expression."""
+
+    def __init__(self, rule: PayloadRule, has_devices: bool, unless: str = "") -> None:
+        """Raise ConfigError for an invalid rule. It will not apply to topics in which the regex `unless` is found."""
+        self._pattern, self._names = _topic_pattern(rule.topic)
+        self._unless = re.compile(unless) if unless else None
+        unknown = {found[1] for found in _PLACE.finditer(rule.value)} - set(self._names)
+        if unknown or not rule.value:
+            raise ConfigError(f"value names {sorted(unknown) or 'nothing'}, which is no level of the topic")
+        if taken := sorted(rule.attributes.keys() & set(self._names)):
+            if rule.preset is None:
+                raise ConfigError(f"attributes.{taken[0]} is also a level of the topic")
+            others = {name: paths for name, paths in rule.attributes.items() if name not in taken}
+            rule = msgspec.structs.replace(rule, attributes=others)
+        sources = {name: [paths] if isinstance(paths, str) else paths for name, paths in rule.attributes.items()}
+        if rule.timezone != "UTC":
+            sources.setdefault("time", ["time"])
+        mapping = ValueMapping(sources, rule.numbers, rule.timezone) if sources or rule.numbers else None
+        root = tuple(rule.root.split(".")) if rule.root else ()
+        is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
+        self._meaning = TopicMeaning({}, root, rule.value, rule.format, rule.lists, mapping, is_plain)
+
+    def meaning(self, topic: str) -> TopicMeaning | None:
+        """Return how this payload rule reads the topic's messages, or None if the topic does not match."""
+        found = self._pattern.fullmatch(topic)
+        if found is None or (self._unless is not None and self._unless.search(topic)):
+            return None
+        levels = dict(zip(self._names, found.groups(), strict=True))
+        value = _PLACE.sub(lambda place: levels[place[1]], self._meaning.value)
+        if not value or value == "topic" or len(value.encode()) > NAME_BYTES:
+            value = "value"
+        return msgspec.structs.replace(self._meaning, attributes=levels, value=value)
+
+
+def compile_rules(rules: tuple[PayloadRule, ...], has_devices: bool) -> list[CompiledRule]:
+    """Expand the presets and compile the rules. Raises ConfigError, which identifies the rule by its position."""
+    compiled = []
+    for number, rule in enumerate(rules, 1):
+        try:
+            compiled += [CompiledRule(one, has_devices, unless) for one, unless in _expanded(rule)]
+        except ConfigError as error:
+            raise ConfigError(f"payload rule {number} ({rule.topic or rule.preset or 'empty'}): {error}") from None
+    return compiled
+
+
+def _expanded(rule: PayloadRule) -> Iterator[tuple[PayloadRule, str]]:
+    """Yield the rule once for each topic pattern of its preset. The rule's own settings override the preset's."""
+    if rule.preset is None:
+        if not rule.topic:
+            raise ConfigError("a rule needs a topic or a preset")
+        yield rule, ""
+        return
+    if rule.preset not in PRESETS:
+        raise ConfigError(f"the presets are {', '.join(PRESETS)}")
+    for preset in PRESETS[rule.preset][: 1 if rule.topic else None]:
+        merged = msgspec.structs.replace(
+            rule,
+            topic=rule.topic or preset.topic,
+            root=rule.root or preset.root,
+            value=preset.value if rule.value == "value" else rule.value,
+            attributes={**preset.attributes, **rule.attributes},
+            numbers=rule.numbers or preset.numbers,
+        )
+        yield merged, preset.unless
+
+
+def _topic_pattern(topic_filter: str) -> tuple[re.Pattern[str], tuple[str, ...]]:
+    """Compile a rule's `topic`, and return it with the names of its captured levels."""
+    levels = topic_filter.split("/")
+    pattern, names = [], []
+    for at, level in enumerate(levels):
+        found = _PLACE.fullmatch(level)
+        takes_rest = level == "#" or (found is not None and found[2] is not None)
+        if takes_rest and at < len(levels) - 1:
+            raise ConfigError(f"{level} must be the last level")
+        if found is not None:
+            names.append(found[1])
+            pattern.append("(.+)" if takes_rest else "([^/]*)")
+        elif level in ("+", "#"):
+            pattern.append("[^/]*" if level == "+" else ".*")
+        elif set(level) & set("+#{}"):
+            raise ConfigError(f"a level is a word, +, # or one {{name}}, not {level}")
+        else:
+            pattern.append(re.escape(level))
+    for name in names:
+        if name == "topic" or names.count(name) > 1 or len(name.encode()) > NAME_BYTES:
+            raise ConfigError(f"{{{name}}} is taken, or longer than {NAME_BYTES} bytes")
+    text = "/".join(pattern)
+    if levels[-1] == "#" and levels[1:]:
+        text = text.removesuffix("/.*") + "(?:/.*)?"  # `a/#` also matches `a`
+    return re.compile(text), tuple(names)

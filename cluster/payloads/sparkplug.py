@@ -1,0 +1,204 @@
+"""Decodes Sparkplug B payloads, which are Protocol Buffers messages on `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`.
+
+A birth message (NBIRTH, DBIRTH) declares each metric's name, data type and numeric alias. Later data messages may carry
+only the alias and the raw value, so the decoder stores the declarations. They are kept in memory only: Sparkplug
+requires an edge node to repeat its births whenever it reconnects.
+
+Payloads are decoded before they are authorised, so declarations are stored per user. Otherwise a forged birth could
+rename another user's metrics. When the store is full, the user who occupies most of it loses the oldest declarations.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter
+from collections.abc import Iterator
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, UndecodableError, check_count, check_size
+
+NAMESPACE: Final = "spBv1.0/"
+PAYLOAD_BYTES: Final = 1 << 20
+METRICS_MAX: Final = 20_000
+DECLARED_BYTES = 32 << 20
+"""Maximum memory for the declarations of all births, estimated as _ENTRY_BYTES per metric plus its name."""
+
+_ENTRY_BYTES: Final = 250
+_NAME_CHARACTERS: Final = 256
+_ARRAY_ELEMENTS: Final = 256
+_SCHEMA: Final = {
+    "Payload": "uint64 timestamp 1, Metric metrics 2",
+    "Template": "Metric metrics 2, bool is_definition 5",
+    "Metric": "bytes name 1, uint64 alias 2, uint64 timestamp 3, uint32 datatype 4, bool is_historical 5, "
+    "bool is_null 7, uint64 int_value 10, uint64 long_value 11, float float_value 12, double double_value 13, "
+    "bool boolean_value 14, bytes string_value 15, bytes bytes_value 16, Template template_value 18",
+}
+"""The type, name and number of each field that the decoder uses. Strings are bytes, to tolerate invalid UTF-8."""
+_SIGNED_BITS: Final = {1: 8, 2: 16, 3: 32, 4: 64}
+"""The width of each signed data type. Sparkplug sends these in unsigned fields, as two's complement."""
+_DATE_TIME: Final = 13
+_ARRAY_CODES: Final = dict(enumerate("bhiqBHIQfd", 22))
+"""The `struct` code of the elements of each numeric array type."""
+
+
+class _Declared(NamedTuple):
+    """What one birth message declares."""
+
+    names: dict[int, str]
+    """Metric names by alias."""
+    types: dict[str, int]
+    """Data types by metric name."""
+    size_bytes: int
+
+
+@cache
+def payload_class() -> Any:
+    """Return the message class for payloads. It is built from _SCHEMA, so it works with any version of protobuf."""
+    from google.protobuf import descriptor_pb2, descriptor_pool, message_factory  # slow to import, and rarely needed
+
+    file = descriptor_pb2.FileDescriptorProto(name="sparkplug_b.proto", syntax="proto2")
+    for message_name, fields in _SCHEMA.items():
+        message = file.message_type.add(name=message_name)
+        for kind, name, number in map(str.split, fields.split(",")):
+            label = "LABEL_REPEATED" if name == "metrics" else "LABEL_OPTIONAL"
+            typed = {"type": "TYPE_MESSAGE", "type_name": kind} if kind in _SCHEMA else {"type": f"TYPE_{kind.upper()}"}
+            message.field.add(name=name, number=int(number), label=label, **typed)
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName("Payload"))
+
+
+def is_sparkplug_topic(topic: str) -> bool:
+    """Return whether a topic carries Sparkplug B payloads. The state messages of host applications are JSON."""
+    return topic.startswith(NAMESPACE) and not topic.startswith("STATE/", len(NAMESPACE))
+
+
+class SparkplugDecoder:
+    """Decodes Sparkplug B payloads, using the declarations of earlier birth messages."""
+
+    def __init__(self) -> None:
+        self._declared: dict[str, dict[tuple[str, ...], _Declared]] = {}
+        """By user, and then by the topic's levels without the message type; least recently used first."""
+        self._sizes: Counter[str] = Counter()
+        self.size_bytes = 0
+
+    def decode(self, topic: str, payload: bytes, user: str | None) -> Batch:
+        """Return the current metrics as one reading, preceded by a reading for each historical time.
+
+        Metrics with an unknown alias are counted in `skipped`.
+
+        Args:
+            user: Whose declarations to use and update. None uses and stores none.
+
+        Raises:
+            UndecodableError: The payload is not Sparkplug B, or is too large.
+        """
+        from google.protobuf.message import DecodeError
+
+        check_size(payload, PAYLOAD_BYTES)
+        try:
+            message = payload_class().FromString(payload)
+        except DecodeError as error:
+            raise UndecodableError("is not valid Sparkplug B") from error
+        metrics: list[tuple[str, Any]] = []
+        _gather(message.metrics, "", metrics)
+        levels = topic.split("/")
+        key = (*levels[:2], *levels[3:])
+        is_birth = levels[2:3] in (["NBIRTH"], ["DBIRTH"])
+        declared = _declarations(metrics, len(topic)) if is_birth else self._take(user, key)
+        if user is not None and declared is not None:
+            self._store(user, key, declared)
+        names, types, _ = declared or _Declared({}, {}, 0)
+
+        source: Pairs = list(zip(("group", "node", "device"), key[1:], strict=False)) if len(levels) > 3 else []
+        sent_ms = message.timestamp or max((metric.timestamp for _, metric in metrics), default=0)
+        current = Measured([], source, sent_ms / 1000 or None)
+        historical: dict[int, Measured] = {}
+        skipped = 0
+        for written, metric in metrics:
+            if not (name := written or (names.get(metric.alias) if metric.HasField("alias") else "")):
+                skipped += 1
+                continue
+            reading = current
+            if metric.is_historical and 0 < metric.timestamp < sent_ms:
+                reading = historical.setdefault(metric.timestamp, Measured([], source, metric.timestamp / 1000))
+            if metric.HasField("template_value"):
+                if not written:  # the members of an instance that is identified by its alias
+                    members: list[tuple[str, Any]] = []
+                    _gather(metric.template_value.metrics, f"{name}.", members)
+                    check_count(len(metrics) + len(members), METRICS_MAX)
+                    metrics += members
+            else:
+                reading.values.append((name, _value(metric, metric.datatype or types.get(name, 0))))
+        return Batch([one for one in (*historical.values(), current) if one.values], skipped)
+
+    def _take(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
+        """Remove and return the declarations for an edge node or device."""
+        if user is None or (declared := self._declared.get(user, {}).pop(key, None)) is None:
+            return None
+        self._sizes[user] -= declared.size_bytes
+        self.size_bytes -= declared.size_bytes
+        if not self._declared[user]:
+            del self._declared[user], self._sizes[user]
+        return declared
+
+    def _store(self, user: str, key: tuple[str, ...], declared: _Declared) -> None:
+        self._take(user, key)
+        self._declared.setdefault(user, {})[key] = declared
+        self._sizes[user] += declared.size_bytes
+        self.size_bytes += declared.size_bytes
+        while self.size_bytes > DECLARED_BYTES:
+            largest = max(self._sizes, key=self._sizes.__getitem__)
+            self._take(largest, next(iter(self._declared[largest])))
+
+
+def _gather(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
+    """Append each metric with its name, or "" if it has none. A template's members get the name `instance.member`."""
+    check_count(len(found) + len(metrics), METRICS_MAX)
+    for metric in metrics:
+        name = (prefix + metric.name.decode(errors="replace"))[: _NAME_CHARACTERS + 1] if metric.name else ""
+        if not metric.HasField("template_value"):
+            found.append((name, metric))
+        elif not metric.template_value.is_definition:
+            found.append((name, metric))
+            if name:
+                _gather(metric.template_value.metrics, f"{name}.", found)
+
+
+def _declarations(metrics: list[tuple[str, Any]], topic_bytes: int) -> _Declared:
+    names = {metric.alias: name for name, metric in metrics if name and metric.HasField("alias")}
+    types = {name: metric.datatype for name, metric in metrics if name}
+    return _Declared(names, types, topic_bytes + 4 * _ENTRY_BYTES + sum(_ENTRY_BYTES + len(one) for one, _ in metrics))
+
+
+def _value(metric: Any, datatype: int) -> Any:
+    if metric.is_null:
+        return None
+    for field, value in metric.ListFields():
+        match field.name:
+            case "int_value" | "long_value":
+                if bits := _SIGNED_BITS.get(datatype):
+                    return (value + (half := 1 << bits - 1)) % (1 << bits) - half
+                return value / 1000 if datatype == _DATE_TIME else value
+            case "float_value":
+                return _shortest_float(value)
+            case "double_value" | "boolean_value":
+                return value
+            case "string_value":
+                return value.decode(errors="replace")
+            case "bytes_value" if datatype in _ARRAY_CODES:
+                return _array(value, _ARRAY_CODES[datatype])
+    return BROKEN
+
+
+def _array(data: bytes, code: str) -> list[float]:
+    count = min(len(data) // struct.calcsize(f"<{code}"), _ARRAY_ELEMENTS)
+    return list(struct.unpack_from(f"<{count}{code}", data))
+
+
+def _shortest_float(value: float) -> float:
+    """Return the decimal that a 32-bit float stands for, so that `t == 20.1` matches 20.100000381469727."""
+    candidates: Iterator[float] = (float(f"{value:.{digits}g}") for digits in (6, 7, 8))
+    exact = struct.pack("f", value)
+    return next((one for one in candidates if abs(one) < 3.4e38 and struct.pack("f", one) == exact), value)

@@ -1,0 +1,125 @@
+"""Counts the payloads that yield no attributes, and keeps a sample for each of the latest topics.
+
+Recording a sample is cheap. The search for a setting that would read it runs only when an operator asks.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from cluster.payloads.decoded import UndecodableError
+from cluster.payloads.formats import DECODERS, JSON_ERRORS, decode_strict_json, detect
+from cluster.payloads.rules import AUTO, TopicMeaning
+from cluster.payloads.sparkplug import SparkplugDecoder
+
+TOPICS_KEPT: Final = 20
+KEPT_BYTES: Final = 8192
+"""A longer payload is truncated, and no format is suggested for it."""
+SAMPLE_CHARACTERS: Final = 200
+
+NO_ROOT: Final = "has no values at the rule's root"
+NO_VALUES: Final = "has no value that can be an attribute"
+TOO_LARGE: Final = "leaves no space for its attributes in a publication"
+UNKNOWN_ALIASES: Final = "has only aliases that no birth message has declared; the edge node must send its births again"
+_COMPRESSED: Final = (b"\x1f\x8b", b"\x78\x01", b"\x78\x9c", b"\x78\xda", b"\x28\xb5\x2f\xfd")
+"""The first bytes of gzip, zlib and Zstandard data."""
+
+
+@dataclass(slots=True)
+class _Sample:
+    client_id: str
+    start: bytes
+    size_bytes: int
+    problem: str
+    meaning: TopicMeaning
+    count: int
+
+
+class DecodingLosses:
+    """Records what payloads did not contribute to their publications' attributes."""
+
+    def __init__(self) -> None:
+        self.unread = 0
+        """The number of non-empty payloads that yielded no attribute."""
+        self.skipped = 0
+        """The number of values that did not become attributes: broken, too many, too long or wrongly named."""
+        self._samples: dict[str, _Sample] = {}
+        """By topic, least recent first."""
+
+    def record(self, topic: str, payload: bytes, client_id: str, meaning: TopicMeaning, problem: str) -> None:
+        """Count an unread payload. `problem` completes the sentence "The payload ..."."""
+        self.unread += 1
+        earlier = self._samples.pop(topic, None)
+        count = 1 if earlier is None else earlier.count + 1
+        self._samples[topic] = _Sample(client_id, payload[:KEPT_BYTES], len(payload), problem, meaning, count)
+        if len(self._samples) > TOPICS_KEPT:
+            del self._samples[next(iter(self._samples))]
+
+    def gauges(self) -> dict[str, int]:
+        return {"payloads_unread": self.unread, "payload_values_skipped": self.skipped}
+
+    def report(self) -> dict[str, Any]:
+        """Return one connection point's part of the result of `Admin.payloads`."""
+        return {"unread": self.unread, "skipped_values": self.skipped, "samples": self.samples()}
+
+    def samples(self) -> list[dict[str, Any]]:
+        """Describe the latest unread payload of each topic, newest first."""
+        return [
+            {
+                "topic": topic[:SAMPLE_CHARACTERS],
+                "client_id": one.client_id,
+                "count": one.count,
+                "bytes": one.size_bytes,
+                "sample": _printable(one.start),
+                "problem": "is compressed" if one.start.startswith(_COMPRESSED) else one.problem,
+                "setting": _setting(topic, one),
+            }
+            for topic, one in reversed(self._samples.items())
+        ]
+
+
+def _printable(payload: bytes) -> str:
+    """Return the start of a payload as one line: text with escapes, or hexadecimal if it is binary."""
+    start = payload[:SAMPLE_CHARACTERS]
+    text = start.decode(errors="replace")
+    if 5 * sum(one == "\ufffd" or not (one.isprintable() or one.isspace()) for one in text) > len(text):
+        start = start[: SAMPLE_CHARACTERS // 3]
+        text = start.hex(" ")
+    shown = "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
+    return shown + "…" * (len(payload) > len(start))
+
+
+def _setting(topic: str, sample: _Sample) -> str | None:
+    """Return an entry for `mqtt.payloads` that would read a sample, or None if there is none."""
+    if sample.size_bytes > len(sample.start) or len(topic) > SAMPLE_CHARACTERS:
+        return None
+    levels = ("+" if set(level) & set("{}") else level for level in topic.split("/"))
+    entry = f"topic: {json.dumps('/'.join(levels), ensure_ascii=False)}"
+    meaning = sample.meaning
+    if sample.problem == NO_ROOT or (sample.problem == NO_VALUES and not meaning.lists):
+        return f"{{{entry}}}" if meaning.format == AUTO else f"{{{entry}, format: {meaning.format}}}"
+    if sample.problem in (UNKNOWN_ALIASES, TOO_LARGE) or (sample.problem == NO_VALUES and meaning.format == AUTO):
+        return None
+    name = _format_that_reads(sample.start)
+    return None if name in (None, meaning.format) else f"{{{entry}, format: {name}}}"
+
+
+def _format_that_reads(payload: bytes) -> str | None:
+    with suppress(*JSON_ERRORS):
+        decode_strict_json(payload)
+        return "json"
+    with suppress(UndecodableError):
+        name, _ = detect(payload)
+        return AUTO if name == "text" else name
+    with suppress(UndecodableError):
+        batch = SparkplugDecoder().decode("", payload, None)
+        if batch.readings or batch.skipped:
+            return "sparkplug"
+    for name in ("cbor", "msgpack"):
+        with suppress(UndecodableError):
+            if type(DECODERS[name](payload)) in (dict, list, str, int, float, bool):
+                return name
+    return None

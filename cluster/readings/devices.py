@@ -1,0 +1,131 @@
+"""Reads the CSV file that gives fixed sensors a position and other attributes (`mqtt.devices`).
+
+The file is read once, before the cluster starts, and its rows travel to the connection points inside the configuration.
+Every connection point therefore uses the same table, also on another machine or after a restart. A row that cannot be
+used is an error, because its device would otherwise be missing from the map without notice.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.config import Config
+from cluster.config.sections import MqttDevices
+from cluster.errors import ConfigError
+from cluster.language.normal import Value
+from cluster.payloads.flattening import NAME_BYTES
+from cluster.payloads.text import number_of
+from cluster.readings.source import Publication, ReadingsError
+from cluster.readings.table_form import TableOptions
+from cluster.readings.tabular import CsvFile
+
+DEVICES_MAX = 100_000
+
+_STANDARD_NAMES: Final = {
+    **{name: name for name in ("station", "device", "topic", "altitude")},
+    **dict.fromkeys(("lat", "latitude", "latitud"), "lat"),
+    **dict.fromkeys(("lon", "lng", "long", "longitude", "longitud"), "lon"),
+}
+"""The attribute for each column name that is recognised in any letter case."""
+_DEGREES_MAX: Final = {"lat": 90, "lon": 180}
+_DEGREES = re.compile(r"([\d.]+) *°?(?: *([\d.]+) *['′’])?(?: *([\d.]+) *(?:\"|″|”|''))? *([NSEW]?)")
+_HEMISPHERES: Final = {"lat": ("N", "S"), "lon": ("E", "W")}
+
+
+def with_devices(config: Config) -> Config:
+    """Return the configuration with the rows of its device file filled in. Raises ConfigError."""
+    devices = config.mqtt.devices
+    devices = MqttDevices(devices) if isinstance(devices, str) else devices
+    if devices is None or not devices.file:
+        return config
+    try:
+        key, rows = _read(devices, config.client_limits.string_bytes)
+    except ReadingsError as error:
+        # The table reader suggests the options of `kittiwake replay`.
+        text = re.sub(r"--decimal (.)", r'mqtt.devices.decimal: "\1"', str(error))
+        text = re.sub(r"(, or say that these are names:|;) --names-in-line.*", "", text)
+        raise ConfigError(f"mqtt.devices: {text}") from error
+    return replace(config, mqtt=replace(config.mqtt, devices=replace(devices, key=key, rows=rows)))
+
+
+def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[str, Value]]]:
+    """Return the attribute that identifies a device, and each device's other attributes."""
+    path = devices.file
+    # The first pass only finds the columns, so an ambiguous number must not fail it.
+    columns = [one.name for one in CsvFile(path, TableOptions(decimal=".")).form.columns if one is not None]
+    names = _attribute_names(path, columns)
+    key = _STANDARD_NAMES.get(devices.key.lower(), devices.key) or names[columns[0]]
+    if key not in names.values() or key in _DEGREES_MAX or len(columns) < 2:
+        raise ReadingsError(
+            f"{path}: needs a column that identifies the device, and others with its attributes; found "
+            f"{', '.join(columns)}. The first column identifies the device, unless mqtt.devices.key names another"
+        )
+    if "topic" in names.values() and key != "topic":
+        raise ReadingsError(f"{path}: a column called topic must be the first column, or be named by mqtt.devices.key")
+    as_text = tuple(column for column in columns if names[column] in (key, *_DEGREES_MAX))
+    table = CsvFile(path, TableOptions(decimal=devices.decimal, text=as_text))
+    rows: dict[str, dict[str, Value]] = {}
+    for cells in table:
+        row: Publication = {names[column]: value for column, value in cells.items()}
+        if key not in row:
+            raise ReadingsError(f"{path}: the row with {_shown(row.values())} has no {key}")
+        identifier = str(row.pop(key))
+        if identifier in rows:
+            raise ReadingsError(f"{path}: {key} {identifier!r} occurs twice")
+        if len(rows) >= DEVICES_MAX:
+            raise ReadingsError(f"{path}: more than {DEVICES_MAX:,} devices")
+        rows[identifier] = _checked(row, f"{path}: {key} {identifier!r}", string_bytes)
+    doubts = [note for kind, note in table.report.notes.items() if kind == "joined"]
+    for problem in (*table.report.troubles, *doubts):
+        raise ReadingsError(str(problem))
+    if not rows:
+        raise ReadingsError(f"{path}: lists no device")
+    return key, rows
+
+
+def _attribute_names(path: str, columns: list[str]) -> dict[str, str]:
+    names = {column: _STANDARD_NAMES.get(column.lower(), column) for column in columns}
+    for column, name in names.items():
+        if list(names.values()).count(name) > 1:
+            raise ReadingsError(f"{path}: two columns mean {name}; rename {column!r} or the other one")
+        if name[0] == "\0" or len(name.encode()) > NAME_BYTES:
+            raise ReadingsError(f"{path}: {column[:40]!r} cannot be the name of an attribute")
+    return names
+
+
+def _checked(row: Publication, where: str, string_bytes: int) -> Publication:
+    """Validate a device's attributes, and convert its position to decimal degrees."""
+    if ("lat" in row) != ("lon" in row):
+        raise ReadingsError(f"{where} has only one of lat and lon")
+    for name, value in row.items():
+        if name in _DEGREES_MAX:
+            row[name] = degrees = _degrees(name, str(value))
+            if degrees is None or abs(degrees) > _DEGREES_MAX[name]:
+                most = _DEGREES_MAX[name]
+                raise ReadingsError(f"{where} has {name} {value!r}; expected degrees from -{most} to {most} (WGS 84)")
+        elif isinstance(value, str) and len(value.encode()) > string_bytes:
+            raise ReadingsError(f"{where} has a {name} longer than client_limits.string_bytes")
+    return row
+
+
+def _degrees(name: str, text: str) -> float | None:
+    """Parse a latitude or longitude such as `-3.7`, `3,7 W` or `3°42'0"W`. A comma is always a decimal mark."""
+    text = text.replace(",", ".").replace("\u2212", "-").replace("º", "°").upper()
+    if (number := number_of(text)) is not None:
+        return float(number)
+    found = _DEGREES.fullmatch(text.removeprefix("-"))
+    if found is None or (found[4] and (text[0] == "-" or found[4] not in _HEMISPHERES[name])):
+        return None
+    whole, minutes, seconds = (number_of(part or "0") for part in found.group(1, 2, 3))
+    if whole is None or minutes is None or seconds is None or max(minutes, seconds) >= 60:
+        return None
+    degrees = round(whole + minutes / 60 + seconds / 3600, 7)
+    return -degrees if text[0] == "-" or found[4] == _HEMISPHERES[name][1] else degrees
+
+
+def _shown(values: Iterable[Value]) -> str:
+    return ", ".join(map(str, values))[:80]

@@ -1,0 +1,14 @@
+# A broker for common devices: presets name each reading's station, time and position.
+# Keep the entries that you need. The first entry whose topic matches applies; see docs/reference/payloads.md.
+output: {path: output, retention_age_s: 604800}
+mqtt:
+  payloads:
+    - preset: the-things-stack
+    - preset: chirpstack
+    - preset: zigbee2mqtt
+    - {preset: tasmota, timezone: UTC}  # Tasmota sends local time without a zone
+    - preset: owntracks
+    - preset: sensor.community
+    - preset: fiware
+    - preset: shelly
+  # devices: sensors.csv  # positions of fixed sensors, in the columns station, lat and lon

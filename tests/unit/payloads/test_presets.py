@@ -1,0 +1,155 @@
+"""Tests of the presets and of a rule's `attributes`, with the shipped configuration."""
+
+import json
+from typing import get_args
+
+import pytest
+
+from cluster.config import load_config
+from cluster.config.sections import MqttPayload, PresetName
+from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.errors import ConfigError
+from cluster.payloads.presets import PRESETS
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
+from cluster.readings.reading import Reading, ReadingColumns, readings_of
+from tests.manual import ROOT
+from tests.unit.payloads.samples import read
+
+T, ISO = 1_780_000_000, "2026-05-28T20:26:40"
+HERE, GATEWAY = {"latitude": 41.4, "longitude": 2.2}, {"latitude": 1.0, "longitude": 1.0}
+UPLINK = {
+    "end_device_ids": {"device_id": "roof"},
+    "received_at": f"{ISO}.000000001Z",
+    "uplink_message": {
+        "decoded_payload": {"pm25": 7.5},
+        "rx_metadata": [{"rssi": -90, "location": GATEWAY}],
+        "locations": {"user": HERE},
+    },
+}
+PLACED, UNPLACED = (41.4, 2.2), (None, None)
+
+
+def values(**pairs):
+    return [{"value_type": name, "value": value} for name, value in pairs.items()]
+
+
+MESSAGES = [
+    ("v3/air@ttn/devices/roof/up", UPLINK, Reading("roof", "pm25", 7.5, T, *PLACED)),
+    (
+        "v3/air@ttn/devices/van/up",
+        UPLINK | {"uplink_message": {"decoded_payload": {"t": 1, **HERE}, "locations": {"user": GATEWAY}}},
+        Reading("van", "t", 1, T, *PLACED),
+    ),
+    (
+        "application/7/device/00aa/event/up",
+        {
+            "time": f"{ISO}+00:00",
+            "deviceInfo": {"deviceName": "roof", "tags": {"lat": "41.4", "lon": "2.2"}},
+            "object": {"pm25": 7.5, "time": 1234},
+        },
+        Reading("roof", "pm25", 7.5, T, *PLACED),
+    ),
+    (
+        "application/7/device/00aa/event/up",
+        {"object": {"t": 1}, "rxInfo": [{"time": f"{ISO}Z", "rssi": -90, "location": GATEWAY}]},
+        Reading("00aa", "rssi", -90, T, *UNPLACED),
+    ),
+    ("zigbee2mqtt/floor/hall", {"co2": 600, "last_seen": T * 1000}, Reading("floor/hall", "co2", 600, T, *UNPLACED)),
+    ("tele/shed/SENSOR", {"Time": ISO, "SDS0X1": {"PM2.5": 7.5}}, Reading("shed", "pm25", 7.5, T, *UNPLACED)),
+    ("tele/shed/SENSOR", {"Time": "1970-01-01T00:00:09", "t": 1}, Reading("shed", "t", 1, T + 5, *UNPLACED)),
+    (
+        "plug-a1/events/rpc",
+        {"src": "plug-a1", "method": "NotifyStatus", "params": {"ts": T, "switch:0": {"apower": 9.5}}},
+        Reading("plug-a1", "switch:0.apower", 9.5, T, *UNPLACED),
+    ),
+    ("plug-a1/status/switch:0", {"apower": 9.5}, Reading("plug-a1", "apower", 9.5, T + 5, *UNPLACED)),
+    ("shellies/ht-b2/sensor/temperature", 21.5, Reading("ht-b2", "temperature", 21.5, T + 5, *UNPLACED)),
+    ("shellies/pm-c3/relay/0/power", 60, Reading("pm-c3", "relay/0/power", 60, T + 5, *UNPLACED)),
+    ("owntracks/ana/van", {"lat": 41.4, "lon": 2.2, "tst": T, "vel": 9}, Reading("ana/van", "vel", 9, T, *PLACED)),
+    (
+        "airrohr/1",
+        {"esp8266id": "0123", "sensordatavalues": values(SDS_P1="9.10", GPS_lat="41.4", GPS_lon="2.2")},
+        Reading("0123", "pm10", 9.1, T + 5, *PLACED),
+    ),
+    (
+        "airrohr/api",
+        {
+            "timestamp": ISO.replace("T", " "),
+            "sensor": {"id": 77},
+            "location": {"latitude": "41.4", "longitude": "2.2"},
+            "sensordatavalues": values(P2="7.50"),
+        },
+        Reading("77", "pm25", 7.5, T, *PLACED),
+    ),
+    (
+        "/json/key/09/attrs",
+        {"t": "1.5", "ts": str(T), "lat": "41.4", "lon": "2.2"},
+        Reading("09", "t", 1.5, T, *PLACED),
+    ),
+    ("/ul/key/n6/attrs/t", 1.5, Reading("n6", "t", 1.5, T + 5, *UNPLACED)),
+]
+
+
+@pytest.fixture(scope="module")
+def reader():
+    return payload_reader(load_config(ROOT / "configs/devices.yaml"))
+
+
+@pytest.mark.parametrize(("topic", "payload", "reading"), MESSAGES, ids=[one[0] for one in MESSAGES])
+def test_the_map_gets_station_time_and_position(reader, topic, payload, reading):
+    assert reading in readings_of(reader.attributes(topic, json.dumps(payload).encode()), ReadingColumns(), T + 5)
+
+
+@pytest.mark.parametrize(
+    "topic", ["zigbee2mqtt/bridge/state", "zigbee2mqtt/a/b/set", "zigbee2mqtt/a/availability", "owntracks/a/b/cmd"]
+)
+def test_commands_and_status_topics_are_no_stations(reader, topic):
+    assert reader.attributes(topic, b'{"t":1}') == {"t": 1, "topic": topic}
+
+
+def test_the_configuration_offers_every_preset_and_setting():
+    assert list(get_args(PresetName)) == list(PRESETS)
+    assert MqttPayload.__struct_fields__ == PayloadRule.__struct_fields__
+
+
+def test_a_rule_overrides_parts_of_its_preset():
+    payload = json.dumps({"Time": ISO, "AM2301": {"Temperature": 20}})
+    rule = PayloadRule(
+        "{station}/tele/+", preset="tasmota", timezone="Europe/Madrid", attributes={"t": "AM2301.Temperature"}
+    )
+    found = PayloadReader((rule,)).attributes("shed/tele/SENSOR", payload.encode())
+    assert (found["station"], found["t"], found["time"], found["Time"]) == ("shed", 20, T - 7200, ISO)
+
+
+def test_a_root_keeps_the_time_and_position_of_an_uplink():
+    assert read(json.dumps(UPLINK), root="uplink_message.decoded_payload") == {
+        "pm25": 7.5,
+        "received_at": UPLINK["received_at"],
+        "time": UPLINK["received_at"],
+        "lat": 41.4,
+        "lon": 2.2,
+        **{f"uplink_message.locations.user.{name}": value for name, value in HERE.items()},
+    }
+    assert read('{"time":1,"lat":1,"lon":1,"d":{"time":"own","lat":2}}', root="d") == {"time": "own", "lat": 2}
+
+
+def test_mapped_attributes_take_the_first_valid_path_and_survive_a_full_publication():
+    payload = json.dumps({**{f"k{n}": n for n in range(300)}, "gps": {"lat": None}, "g": {"xy": ["x", "41,4"]}})
+    found = read(payload, attributes={"lat": ["gps.lat", "g", "g.xy.0", "g.xy.1"], "station": "topic"})
+    assert (found["lat"], found["station"], len(found)) == (41.4, "t", 255)
+
+
+@pytest.mark.parametrize(
+    ("rule", "complaint"),
+    [
+        (PayloadRule(), "needs a topic or a preset"),
+        (PayloadRule("a", timezone="Mars/Olympus"), "not a time zone"),
+        (PayloadRule("a", attributes={"topic": "b"}), "cannot have the name 'topic'"),
+        (PayloadRule("a", attributes={"b": ""}), "empty path"),
+        (PayloadRule("{b}", attributes={"b": "c"}), "also a level"),
+    ],
+)
+def test_invalid_rules(rule, complaint):
+    with pytest.raises(ConfigError, match=f"payload rule 1 .*{complaint}"):
+        PayloadReader((rule,))

@@ -1,0 +1,113 @@
+"""Tests of Sparkplug B payloads, and of the aliases that birth messages declare."""
+
+import struct
+
+import pytest
+
+from cluster.payloads import sparkplug as decoder
+from cluster.payloads.reader import PayloadReader
+from tests.unit.payloads.samples import field, metric, read, sparkplug
+
+BIRTH = sparkplug(metric(name="Inputs/Temp", alias=0, datatype=2, int=7), metric(name="on", alias=1, bool=True))
+DATA = sparkplug(metric(alias=0, int=2**32 - 5))
+
+
+def client(reader, user):
+    own = reader.for_client()
+    own.user = user
+    return own
+
+
+def test_data_types():
+    payload = sparkplug(
+        metric(name="i8", datatype=1, int=0xFE),
+        metric(name="i32", datatype=3, int=2**64 - 3),
+        metric(name="i64", datatype=4, long=2**64 - 4),
+        metric(name="u32", datatype=7, int=2**32 - 1),
+        metric(name="f", datatype=9, float=20.1),
+        metric(name="d", datatype=10, double=0.1),
+        metric(name="s", datatype=12, string="é"),
+        metric(name="since", datatype=13, long=1_700_000_000_500),
+        metric(name="gone", datatype=9, null=True),
+        metric(name="nan", datatype=9, float=float("nan")),
+        metric(name="xy", datatype=23, bytes=struct.pack("<2h", -1, 2)),
+        metric(name="motor", datatype=19, template=metric(name="rpm", datatype=3, int=900)),
+        metric(name="Motor", datatype=19, template=metric(name="rpm", int=0) + field(5, True)),
+    )
+    assert read(payload, "spBv1.0/plant/DDATA/edge/pump") == {
+        "i8": -2,
+        "i32": -3,
+        "i64": -4,
+        "u32": 2**32 - 1,
+        "f": 20.1,
+        "d": 0.1,
+        "s": "é",
+        "since": 1_700_000_000.5,
+        "gone": None,
+        "xy.0": -1,
+        "xy.1": 2,
+        "motor.rpm": 900,
+        "group": "plant",
+        "node": "edge",
+        "device": "pump",
+        "time": 1_780_000_000,
+    }
+
+
+def test_data_messages_use_the_names_and_types_of_their_own_birth():
+    reader = PayloadReader()
+    assert reader.attributes("spBv1.0/g/NBIRTH/n", BIRTH)["on"] is True
+    reader.attributes("spBv1.0/g/DBIRTH/n/d", sparkplug(metric(name="level", alias=0, datatype=7, int=1)))
+    assert reader.attributes("spBv1.0/g/NDATA/n", DATA)["Inputs/Temp"] == -5
+    assert (
+        reader.attributes("spBv1.0/g/NDATA/n", sparkplug(metric(name="Inputs/Temp", int=0xFFFF)))["Inputs/Temp"] == -1
+    )
+    assert reader.attributes("spBv1.0/g/DDATA/n/d", DATA)["level"] == 2**32 - 5
+    reader.attributes("spBv1.0/g/NBIRTH/n", sparkplug(metric(name="other", alias=9, int=1)))
+    assert list(reader.attributes("spBv1.0/g/NDATA/n", DATA)) == ["topic"]
+    assert "no birth message" in reader.losses.samples()[0]["problem"]
+
+
+def test_historical_values_do_not_hide_the_current_one():
+    payload = sparkplug(metric(name="t", int=2), metric(name="t", int=1, historical=True, at=1_779_999_000_000))
+    found = read(payload, "spBv1.0/g/NDATA/n")
+    assert (found["t"], found["0.t"], found["0.time"]) == (2, 1, 1_779_999_000)
+
+
+@pytest.mark.parametrize(
+    ("topic", "payload", "expected"),
+    [("spBv1.0/STATE/host", '{"online":true}', {"online": True}), ("spBv1.0/g/NDEATH/n", "OFF", {"value": "OFF"})],
+)
+def test_text_in_the_namespace_is_read_as_text(topic, payload, expected):
+    assert read(payload, topic) == expected
+
+
+def test_another_namespace_needs_a_setting():
+    assert read(BIRTH, "plant") == {}
+    assert read(BIRTH, "plant", format="sparkplug")["Inputs/Temp"] == 7
+
+
+@pytest.mark.parametrize("forger", ["mallory", None])
+def test_a_birth_does_not_rename_the_metrics_of_another_user(forger):
+    reader = PayloadReader()
+    client(reader, "edge").attributes("spBv1.0/g/NBIRTH/n", BIRTH)
+    client(reader, forger).attributes("spBv1.0/g/NBIRTH/n", sparkplug(metric(name="forged", alias=0, int=1)))
+    assert client(reader, "edge").attributes("spBv1.0/g/NDATA/n", DATA)["Inputs/Temp"] == -5
+
+
+def test_the_user_with_most_declarations_loses_the_oldest(monkeypatch):
+    monkeypatch.setattr(decoder, "DECLARED_BYTES", 20_000)
+    reader = PayloadReader()
+    quiet, busy = client(reader, "quiet"), client(reader, "busy")
+    quiet.attributes("spBv1.0/g/NBIRTH/n", BIRTH)
+    for number in range(100):
+        busy.attributes(f"spBv1.0/g/NBIRTH/{number}", BIRTH)
+        assert reader.sparkplug.size_bytes <= 20_000
+    asked = (quiet, "n"), (busy, 0), (busy, 99)
+    assert ["time" in one.attributes(f"spBv1.0/g/NDATA/{node}", DATA) for one, node in asked] == [True, False, True]
+
+
+def test_too_many_metrics_are_reported():
+    reader = PayloadReader()
+    assert list(reader.attributes("spBv1.0/g/NBIRTH/n", b"\x12\x00" * 30_000)) == ["topic"]
+    assert reader.losses.samples()[0]["problem"] == "has more than 20,000 values"

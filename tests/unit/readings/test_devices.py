@@ -1,0 +1,75 @@
+"""Tests of the CSV file that gives fixed sensors a position and other attributes."""
+
+import msgspec
+import pytest
+
+from cluster.config import config_from, load_config
+from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.errors import ConfigError
+from cluster.readings.devices import with_devices
+
+ROOF = {"lat": 40.423, "lon": -3.712}
+
+
+@pytest.fixture
+def load(tmp_path):
+    def load(table, setting="s.csv"):
+        (tmp_path / "s.csv").write_bytes(table.encode() if isinstance(table, str) else table)
+        (tmp_path / "c.yaml").write_text(f"mqtt: {{devices: {setting}, payloads: [{{topic: 'air/{{station}}'}}]}}")
+        config = with_devices(load_config(tmp_path / "c.yaml"))
+        (tmp_path / "s.csv").unlink()
+        return payload_reader(config_from(msgspec.json.decode(msgspec.json.encode(config))))  # as a slice receives it
+
+    return load
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        "station,lat,lon,site\n007,40.423,-3.712,León\n8,,,\n",
+        "\ufeffStation;Latitude;Longitude;site\r\n007;40,423;-3,712;León\r\n;;;\r\n",
+        "Our sensors\n\nstation\tLAT\tlng\tsite\n 007 \t40.423 N\t3.712° W\tLeón\n8\t1\t2\tx\n".encode("utf-16"),
+        "station;lat;lon;site\n007;\"40°25'22.8\"\"N\";3º 42' 43,2'' W;León\n".encode("cp1252"),
+    ],
+)
+def test_files_as_people_save_them(load, table):
+    found = load(table).attributes("air/007", b'{"no2":1,"lat":0}')
+    assert found == {"no2": 1, "station": "007", "site": "León", "topic": "air/007", **ROOF}
+
+
+def test_the_identifier_may_come_from_the_payload_or_be_the_topic(load):
+    reader = load("station,lat,lon,floor\n28,40.423,-3.712,3\n")
+    for payload in (b'{"station":28}', b'{"station":28.0}', b"m,station=28 t=1"):
+        assert reader.attributes("t", payload).items() >= (ROOF | {"floor": 3}).items()
+    assert reader.attributes("t", b'{"station":29}') == {"station": 29, "topic": "t"}
+    reader = load("station,topic\nroof,home/t\n", "{file: s.csv, key: topic}")
+    assert reader.attributes("home/t", b"21.5") == {"value": 21.5, "station": "roof", "topic": "home/t"}
+
+
+@pytest.mark.parametrize(
+    ("table", "complaint"),
+    [
+        ("", "empty"),
+        ("station,lat,lon\n", "lists no device"),
+        ("lat,lon,station\n1,2,a\n", "needs a column that identifies the device"),
+        ("station,topic\na,b\n", "topic must be the first column"),
+        ("station,lat,Latitude\na,1,2\n", "two columns mean lat"),
+        ("station,lat,lon\na,1,2\na,3,4\n", "station 'a' occurs twice"),
+        ("station,lat,lon\na,1,2\n,3,4\n", "the row with 3, 4 has no station"),
+        ("station,lat,lon\na,1,2\nb,3,\n", "station 'b' has only one of lat and lon"),
+        ("station,lat,lon\na,4474000,440000\n", "has lat '4474000'; expected degrees from -90 to 90"),
+        ("station,lat,lon\na,1,2\nb,3 W,40 N\nc,1,2\n", "has lat '3 W'"),
+        ("station,lat,lon\na,1,2\nb,40,4,3,7\nc,1,2\n", "s.csv:3: 5 fields"),
+        ('station,lat,lon\na,1,2\n"b,1,2\n"c",1,2\n', "s.csv:3: a quote is opened"),
+        ("station;height\na;1,234\nb;980\n", 'mqtt.devices.decimal: "," for 1.234'),
+    ],
+)
+def test_errors_name_the_problem(load, table, complaint):
+    with pytest.raises(ConfigError, match=f"^mqtt.devices: .*{complaint}"):
+        load(table)
+
+
+def test_a_missing_file_and_the_decimal_mark(load):
+    with pytest.raises(ConfigError, match=r"mqtt\.devices: .*other\.csv: No such file"):
+        load("", "other.csv")
+    assert load("station;h\na;1,234\nb;980\n", '{file: s.csv, decimal: ","}').attributes("air/a", b"1")["h"] == 1.234
