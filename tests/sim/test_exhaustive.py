@@ -3,6 +3,8 @@
 `python -m tests.sim.exhaustive` searches further.
 """
 
+from functools import cache
+
 import pytest
 
 from tests.selection import slow
@@ -20,6 +22,14 @@ CATCHES = {
 """For each mutant, the scope that catches it and the number of executions allowed."""
 
 
+def search_for(mutant):
+    scope, limit = CATCHES[mutant]
+    return explore(scope, limit, mutant)
+
+
+first_search_for = cache(search_for)
+
+
 @pytest.mark.parametrize("scope", SCOPES)
 @pytest.mark.parametrize("executions", [30, slow(100)])
 def test_nothing_is_wrong(scope: str, executions: int) -> None:
@@ -30,14 +40,13 @@ def test_nothing_is_wrong(scope: str, executions: int) -> None:
 
 @pytest.mark.parametrize("mutant", [name if limit <= 5_000 else slow(name) for name, (_, limit) in CATCHES.items()])
 def test_a_mistake_is_found(mutant: str) -> None:
-    scope, limit = CATCHES[mutant]
-    outcome = explore(scope, limit, mutant)
+    outcome = first_search_for(mutant)
     assert outcome.failure is not None, f"{mutant} passes {outcome.executions} executions"
     assert outcome.schedule, "no schedule is told"
 
 
 def test_a_schedule_is_readable_and_the_same_again() -> None:
-    first, second = (explore("small-unsubscribe", 1_000, "copy-ends-at-the-first-mark") for _ in range(2))
+    first, second = (search("copy-ends-at-the-first-mark") for search in (first_search_for, search_for))
     assert first.schedule == second.schedule
     assert first.schedule is not None
     assert any(line.startswith("access_point 1 -> matcher 0: Mark(epoch 2)") for line in first.schedule)

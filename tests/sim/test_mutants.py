@@ -34,6 +34,7 @@ KNOWN = {
     "condition-lost-too-soon": 2,
     "confirmed-before-applied": 2,
     "confirmed-by-one-copy": 20,
+    "confirmed-by-one-owner": 247,
     "context-left-at-the-former-home": 1,
     "context-not-restored": 5,
     "context-switched-at-the-matchers": 11,
@@ -102,7 +103,8 @@ KNOWN = {
 """A seed that caught each mutant when last measured. It is tried first, to save time; if it passes, all seeds are."""
 
 COSTLY = {
-    *("acknowledged-too-early", "backlog-not-kept", "copy-ends-at-the-first-mark", "count-instead-of-set"),
+    *("acknowledged-too-early", "backlog-not-kept", "confirmed-by-one-owner"),
+    *("copy-ends-at-the-first-mark", "count-instead-of-set"),
     *("ended-stays-on-disk", "guard-ends-too-early", "let-go-at-once", "let-go-by-the-first", "marks-of-own-slot"),
     *("no-channel-recording", "nothing-handed-over", "renew-missing", "result-settled-early", "sent-again-in-reverse"),
     "stored-matches-alone",

@@ -52,7 +52,7 @@ WITH_COPIES = ("member_crash", "keys_crash", "users_moves", "folds", "context_cr
 
 
 CASES = [
-    *((name, 1, LONG_SEEDS) if name.startswith("folds_") else (name, 3, OTHER_SEEDS) for name in OTHERS),
+    *((name, 1, LONG_SEEDS) if name.startswith("folds_") else (name, 2, OTHER_SEEDS) for name in OTHERS),
     *((name, 2, OTHER_SEEDS) for name in ("failover", "matchers+copies")),
     *((name, 1, LONG_SEEDS) for name in ("failover_midway", *(f"{name}+copies" for name in WITH_COPIES))),
     *((name, 1, 2) for name in ("conditions", "conditions_moves", "conditions_crash")),
@@ -60,7 +60,7 @@ CASES = [
 """Each scenario, its number of default seeds, and its number of seeds including the slow ones."""
 
 
-@pytest.mark.parametrize("seed", seeds(30, SEEDS))
+@pytest.mark.parametrize("seed", seeds(20, SEEDS))
 def test_no_promise_is_broken(seed: int) -> None:
     outcome = play(seed)
     assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"

@@ -246,7 +246,7 @@ def dual_write_ends_at_switch(replace: Replace) -> None:
     replace(AccessPoint, "_route", route)
 
 
-@mutant("a subscribe is confirmed when one of its two owners has it", seeds=200, scenario="matchers")
+@mutant("a subscribe is confirmed when one of its two owners has it", seeds=600, scenario="matchers")
 def confirmed_by_one_owner(replace: Replace) -> None:
     original = AccessPoint._applied
 
