@@ -24,6 +24,7 @@ from cluster.messages import Definition
 from cluster.users.document import User, UsersDocument
 from cluster.users.permission import Permission
 from cluster.users.result_grants import asked_names
+from cluster.users.template import CLIENT
 from cluster.wire.results import NAME_ATTRIBUTE
 
 
@@ -49,7 +50,7 @@ def verdicts(
     Raises:
         CommandFailure: A reading or the filter is invalid.
     """
-    permission = Permission(name, user.role, document.roles[user.role], client)
+    permission = Permission(name, user.role, document.roles[user.role], client or CLIENT)
     found = []
     if user.disabled:
         found.append(Verdict(False, f"no: {name} is disabled"))

@@ -83,8 +83,10 @@ def parse_acl(lines: list[Line], report: Report) -> Acl:
 
 def _rule(line: Line, report: Report) -> Rule | None:
     # A valid topic filter has no text after a `#`, so such text is a comment.
-    access, topic = first_word(without_comment(line.value))
-    if not topic:
+    access, topic = first_word(line.value)
+    if access in ACCESS and topic:
+        topic = without_comment(topic)
+    elif without_comment(line.value) == access:
         access, topic = "readwrite", access
     if access not in ACCESS:
         raise line.error(f"{access!r} is not one of {', '.join(ACCESS)}; a topic with spaces needs one of these first")

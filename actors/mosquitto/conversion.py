@@ -16,7 +16,7 @@ from actors.mosquitto.users import UserConverter
 from cluster.config import USERS_FILE, Config, config_from
 from cluster.errors import ConfigError
 from cluster.users.document import UsersDocument, users_from
-from cluster.users.editing import flow_yaml
+from cluster.users.editing import STANDARD_ROLES, flow_yaml
 
 CONFIG_FILE: Final = "broker.yaml"
 HEADER: Final = "# Written by `kittiwake import mosquitto`.\n"
@@ -83,7 +83,7 @@ def _origins(listeners: list[Converted], users: UsersDocument | None, report: Re
 
 
 def _users_text(users: UsersDocument) -> str:
-    lines = ["roles:", "  operator: {publish: all, receive: all, define: all}"]
+    lines = [STANDARD_ROLES]
     for name, role in users.roles.items():
         lines.append(f"  {flow_yaml(name)}:")
         lines += [f"    publish: {_filter_yaml(role.publish)}", f"    receive: {_filter_yaml(role.receive)}"]

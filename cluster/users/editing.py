@@ -18,16 +18,18 @@ from cluster.errors import ConfigError
 from cluster.users.document import FILE_BYTES, User
 from cluster.yaml_lines import Lines
 
-NEW_FILE: Final = """\
-# Who may use this broker, and for what. `kittiwake user` adds and changes users; roles are written here.
-# A change holds as soon as the file is saved.
+STANDARD_ROLES: Final = """\
 roles:
   operator: {publish: all, receive: all, define: all}
   publisher: {publish: all, receive: none}
-  subscriber: {publish: none, receive: all}
-  # A permission can be a filter, in which {user} is the user's name:
-  # sensor: {set: {station: "{user}"}, publish: kind == "air", receive: none}
-  # district-3: {publish: none, receive: district == 3 and public == true}
+  subscriber: {publish: none, receive: all}"""
+NEW_FILE: Final = f"""\
+# Who may use this broker, and for what. `kittiwake user` adds and changes users; roles are written here.
+# A change holds as soon as the file is saved.
+{STANDARD_ROLES}
+  # A permission can be a filter, in which {{user}} is the user's name:
+  # sensor: {{set: {{station: "{{user}}"}}, publish: kind == "air", receive: none}}
+  # district-3: {{publish: none, receive: district == 3 and public == true}}
 users:
 """
 

@@ -32,6 +32,8 @@ from cluster.users.result_grants import NOTICES, ResultGrants, unrestricted_gran
 from cluster.users.template import ALL, CLIENT, NONE, USER, filled, filled_value, tree_of
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
+QUOTED_CHARACTERS: Final = 500
+"""How much of a role's filter a refusal quotes. The filter of an imported ACL can have hundreds of kilobytes."""
 _NOWHERE: Final[NormalForm] = ()
 _WITHOUT_RULES: Final = PayloadReader()
 
@@ -67,7 +69,7 @@ class Permission:
         self._receive_tree, self._receive, self.receives = _of_user(given.receive, user, client)
         _, publish, self.publishes = _of_user(given.publish, user, client)
         values = {name: filled_value(value, user, client) for name, value in given.set.items()}
-        self._rights = PublishingRights(prefix_of(user), publish, self.publishes, values)
+        self._rights = PublishingRights(prefix_of(user), publish, _shortened(self.publishes), values)
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
@@ -103,7 +105,9 @@ class Permission:
             form = normal_form(all_of((permitted, wanted)), limits)
         except FilterError as error:
             if error.limit is None:
-                raise FilterNotPermittedError(f"never true: this user receives only {self.receives}") from error
+                raise FilterNotPermittedError(
+                    f"never true: this user receives only {_shortened(self.receives)}"
+                ) from error
             raise FilterError(f"{error.reason}, together with this user's permission", limit=error.limit) from error
         if asks_for_results and self.results.form:
             with suppress(FilterError):  # omit the restart notices if they would exceed the filter limits
@@ -189,6 +193,10 @@ def role_warnings(roles: Mapping[str, Role]) -> list[str]:
                 f"that is intended: (condition == {first} and exists {SCOPE_ATTRIBUTE})"
             )
     return warnings
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= QUOTED_CHARACTERS else f"{text[:QUOTED_CHARACTERS]}..."
 
 
 def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm, str]:

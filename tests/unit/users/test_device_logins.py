@@ -105,6 +105,13 @@ def test_a_short_password_needs_a_flag_and_is_named(path: Path) -> None:  # noqa
     assert login_warnings(read_users(path), ["mqtt"]) == []
 
 
+def test_user_check_takes_a_client_id(path: Path) -> None:  # noqa: F811
+    assert user("add", "a", "--role", "publisher").exit_code == 0
+    path.write_text(path.read_text().replace("{publish: all, receive: none}", """{publish: 'topic == "d/{client}"'}"""))
+    assert 'publish: topic == "d/{client}"' in user("check", "a").stdout
+    assert [user("check", "a", "--publish", '{"topic": "d/1"}', "--client-id", one).exit_code for one in "12"] == [0, 1]
+
+
 def test_an_empty_password_works_only_if_it_was_accepted_as_weak() -> None:
     empty = stored_secret("")
     gate = gate_of(
@@ -220,6 +227,9 @@ async def test_anonymous_clients_have_their_role_until_anonymous_access_ends() -
         await device.subscribe("#")
         device.send(PublishPacket("dev/other/x", b"1"), PublishPacket("dev/lamp/x", b"2"))
         assert await device.message() == ("dev/lamp/x", b"2")
+        async with cluster.connect("lamp-2") as program:
+            await program.publish({"topic": "dev/lamp-2/x"})
+            assert program.client_id == "guest/lamp-2"
         await cluster.change_users(users(False))
         assert (await device.get(DisconnectPacket)).reason != Reason.SUCCESS
         assert (await Device().connect(port, "lamp")).answer.reason != Reason.SUCCESS

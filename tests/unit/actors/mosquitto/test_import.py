@@ -12,7 +12,8 @@ from msgspec.msgpack import encode as packed
 
 from actors.mosquitto.conversion import Conversion, convert
 from cluster.config import load_config
-from cluster.errors import ConfigError
+from cluster.errors import ConfigError, FilterError
+from cluster.mqtt.topics import filter_of_topics
 from cluster.users.document import read_users
 from cluster.users.permission import Permission
 from tests.unit.commands.test_cli import kittiwake
@@ -56,6 +57,12 @@ def test_the_command_writes_files_that_load_and_never_overwrites(tmp_path: Path)
     config = load_config(tmp_path / "new" / "broker.yaml")
     assert [(one.host, one.port, one.insecure) for one in config.mqtt.listeners] == [("*", 1883, "no-tls")]
     assert list(read_users(config.users_file).users) == ["ana", "Küche 2"]
+    assert (
+        kittiwake(
+            "user", "add", "portal", "--role", "subscriber", "--config", str(tmp_path / "new" / "broker.yaml")
+        ).exit_code
+        == 0
+    )
     config.users_file.unlink()
     (tmp_path / "new" / "broker.yaml").write_text("mine")
     result = kittiwake(*words)
@@ -182,6 +189,11 @@ def test_an_acl_line_that_cannot_be_skipped_safely_stops_the_import(line: str, t
         converted(tmp_path, acl=f"user ana\ntopic #\n{line}")
 
 
+def test_a_comment_after_a_rule_for_all_topics(tmp_path: Path) -> None:
+    result = converted(tmp_path, acl="user ana\ntopic read a\ntopic deny #  # locked\nuser Küche 2\ntopic # # all")
+    assert [receives(result, user, "a") for user in ("ana", "Küche 2")] == [False, True]
+
+
 def test_a_missing_acl_file_stops_the_import(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"mosquitto.conf:2: .*none: No such file"):
         converted(tmp_path, "listener 1883\nacl_file none")
@@ -207,3 +219,9 @@ def test_a_long_acl_is_converted_as_far_as_it_fits(tmp_path: Path) -> None:
         False,
     ]
     assert [line.partition(": ")[0] for line in remarks(result, tmp_path)] == ["acl:629", "acl:630", "acl:631"]
+    assert result.users is not None
+    permission = Permission("ana", "r", result.users.roles["acl-ana"])
+    assert len(permission.joined(filter_of_topics("#"), result.config.filter_limits)) >= 128
+    with pytest.raises(FilterError, match="receives only topic in") as refused:
+        permission.joined(filter_of_topics("other"), result.config.filter_limits)
+    assert len(str(refused.value)) < 600
