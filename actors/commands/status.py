@@ -19,6 +19,7 @@ from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
 from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
+from cluster.folding.skips import REASONS
 
 ADDRESSES = 4
 """Maximum number of connection point addresses shown without -v."""
@@ -124,11 +125,13 @@ def rules_line(document: Mapping[str, Any]) -> list[str]:
 
     if not total("folds"):
         return []
+    skipped = [f"{count:,} {reason}" for reason in REASONS if (count := total(f"rule_skipped_{reason}"))]
     behind_ms = max(counters.get("fold_behind_ms", 0) for counters in slices)
     return [
         f"{plural(total('folds'), 'rule')} with {plural(total('fold_rows'), 'key')} in "
         f"{total('fold_bytes') / 1e6:,.1f} MB: {total('folded'):,} processed, {total('told'):,} emitted, "
         f"{total('told_late'):,} late, {total('fold_restarts'):,} restarted; clock {duration(behind_ms)} behind"
+        + (f"; skipped: {', '.join(skipped)}" if skipped else "")
     ]
 
 

@@ -88,7 +88,7 @@ class Parts:
         # Persistent state.
         resident_sessions = self.resident_sessions = ResidentSessions(config)
         journal = self.journal = resident_sessions.journal
-        folds = self.folds = Folds(clock, membership, table, out, counters, config, journal)
+        folds = self.folds = Folds(clock, membership, table, out, counters, config, journal, channel)
         resumption = self.fold_resumption = FoldResumption(table, folds)
 
         # The path from clients to access points.

@@ -65,6 +65,7 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.messages.ids import SESSION_MASK
+from cluster.messages.relay import SharedRuleSkipped
 from cluster.view import view_of
 from cluster.wire.frames import Bye
 
@@ -208,6 +209,8 @@ class PeerMessages:
         match content:
             case FromClient() | ToClient() | AskBrokerMetrics() | BrokerMetrics():
                 self._forwarded(sender, content)
+            case SharedRuleSkipped():
+                parts.folds.notices.received(content)
             case HandFolds():
                 parts.fold_moves.receive(sender, content)
             case FoldsTaken():

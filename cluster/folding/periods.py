@@ -29,6 +29,7 @@ from cluster.folding.rows import (
 from cluster.folding.spans import Calendar, Months
 from cluster.folding.windows import NEVER, Accumulator
 from cluster.language.context import Context
+from cluster.timestamps import seconds_at
 
 PUBLISHER_SIZE, HELD_SIZE, NAME_SIZE = 300, 80, 180
 """Estimated memory in bytes of the buffer's entries for a publisher, a reading and a value of `latest`."""
@@ -58,7 +59,7 @@ class PeriodRule(ExpressionRule):
     def __init__(self, query: Query, limits: FoldLimits, context: Context) -> None:
         assert isinstance(query.every, int | Months)
         self._calendar, self._limit = Calendar(query.every, query.timezone), limits.parts
-        self._latest = query.latest
+        self._latest, self._at = query.latest, query.at
         self._memory = RowMemory(query.urgent, limit=limits.parts, context=context)
         self._urgent = None if query.urgent is None else self._memory.compile(query.urgent)
 
@@ -77,6 +78,8 @@ class PeriodRule(ExpressionRule):
             self._memory.record_result(row.memory)
             return results
         if self._latest is not None:
+            if self._is_superseded(row, attributes):
+                return []
             self._replace(row, arrival, attributes.get(self._latest))
         row.held.setdefault(arrival.publisher, {})[row.next_place] = arrival
         row.next_place += 1
@@ -90,6 +93,18 @@ class PeriodRule(ExpressionRule):
 
     def is_urgent(self, row: PeriodRow | None, attributes: dict[str, Any]) -> bool:
         return self._urgent is not None and not self._memory.used and self._urgent(attributes, []) is True
+
+    def _is_superseded(self, row: PeriodRow, attributes: dict[str, Any]) -> bool:
+        """With `at`, return whether the buffered reading with the same value of `latest` has a later timestamp."""
+        if self._at is None or self._latest is None:
+            return False
+        name: Any = attributes.get(self._latest)
+        publisher, place = row.places.get(key_of_values((name,)), ("", -1))
+        held = row.held.get(publisher, {}).get(place)
+        if held is None:
+            return False
+        held_s = seconds_at(msgspec.msgpack.decode(held.payload)[self._at]) or 0
+        return (seconds_at(attributes[self._at]) or 0) < held_s
 
     def _replace(self, row: PeriodRow, arrival: Arrival, name: Any) -> None:
         """Drop the buffered reading that a new one supersedes: with `latest station`, the one from the same station."""

@@ -21,6 +21,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from cluster.folding import skips
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR, EXIT_POINT, MATCHER
 
 PREFIX = "kittiwake_"
@@ -405,6 +406,13 @@ STATE = (
     _gauge("fold_rows", CONNECTION_POINT, "Keys, such as stations, for which rules hold state."),
     _gauge("fold_bytes", CONNECTION_POINT, "Approximate memory used by rule state."),
     _counter("folded", CONNECTION_POINT, "Matching publications processed by rules."),
+    _counter(
+        "rule_skipped",
+        CONNECTION_POINT,
+        "Matching publications that a rule could not use, for example because their time is invalid or too old.",
+        {reason: f"rule_skipped_{reason}" for reason in skips.REASONS},
+        label="reason",
+    ),
     _counter("told", CONNECTION_POINT, "Notifications emitted by rules."),
     _counter("told_late", CONNECTION_POINT, "Notifications emitted by rules for readings that arrived late."),
     _counter("fold_restarts", CONNECTION_POINT, "Times that a rule lost its state and emitted `restarted`."),

@@ -78,6 +78,7 @@ from cluster.wire.frames import (
     Refused,
     ServerFrame,
     SetWill,
+    Skipped,
     Welcome,
 )
 
@@ -334,6 +335,7 @@ class MqttConnection:
             folds=True,
             durable_folds=True,
             shared_rules=True,
+            skips=True,
         )
         link.to_broker.append(self.hello)
 
@@ -383,6 +385,8 @@ class MqttConnection:
         elif isinstance(frame, Refused):
             self._publishing.done(frame.request, frame.reason)
             self._subscribing.refused(frame)
+        elif isinstance(frame, Skipped):
+            self._delivering.skipped(frame)
         elif isinstance(frame, KeptIdentifiers):
             self._identifiers = frame
         elif isinstance(frame, Ping):

@@ -25,11 +25,13 @@ import msgspec
 import numpy as np
 
 from cluster.config import Config
+from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_store import FoldStore
 from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.rules.skip_notices import SkipNotices
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -73,9 +75,11 @@ class Folds:
         counters: Counters,
         config: Config,
         journal: Journal,
+        channel: PeerChannel,
     ) -> None:
         self._journal = journal
         self.store = FoldStore(journal)
+        self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
         self.away_since_us = 0
         """After a restart, when the outage began (microseconds since 1970); 0 once readings can arrive again."""
         self._clock = clock
@@ -397,6 +401,7 @@ class Folds:
             yield from (folded for folded in session.folds.values() if folded.fold is not None)
 
     def tick(self) -> None:
+        self.notices.tick()
         self._follow_wall_clock()
         if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self._grace_us
@@ -440,8 +445,11 @@ class Folds:
                 self.schedule(folded)
 
     def schedule(self, folded: FoldedSubscription[Session]) -> None:
+        """After a rule has run, schedule its next timer and the notices about the readings that it skipped."""
         if folded.fold is None:
             return
+        if folded.fold.skips.counts:
+            self.notices.collect(folded)
         due_us = folded.fold.due_us
         if folded.due_us is None or due_us < folded.due_us:
             folded.due_us = due_us

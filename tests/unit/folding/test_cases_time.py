@@ -109,6 +109,14 @@ CASES = (
         "entered 700",
         end_s=2000,
     ),
+    Case(
+        "an old reading is not the latest",
+        "every 1m latest k at time",
+        with_times([(30, 2), (10, 1)], 30),
+        "60 2",
+        fields="at temp",
+        end_s=100,
+    ),
     Case("one corrupt time", WARM, [*stamped(every(20, 10, 90)), *stamped(every(1, 35, 35, 4), 10**8)], "entered 70"),
     Case("a clock that is an hour ahead is adopted", WARM, stamped(every(10, 10, 110), 3600), "entered 100", end_s=111),
     Case(

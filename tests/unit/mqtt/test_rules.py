@@ -16,6 +16,7 @@ from cluster.mqtt.packets import (
     TopicRequest,
 )
 from cluster.mqtt.reasons import Reason
+from tests.unit.connection_point.rules.test_folds import SOON
 from tests.unit.mqtt.device import Device
 from tests.unit.mqtt.test_connection import in_cluster
 from tests.unit.mqtt.test_kept_sessions import HOUR, publish
@@ -134,5 +135,35 @@ def test_a_reading_without_a_topic_passes_a_rule_only_on_its_own_topic():
             await lab.publish({"x": 2})
             await roof.publish({"x": 1})
         assert (await device.message())[0] == "kittiwake/roof/east"
+
+    in_cluster(body)
+
+
+def test_clearing_a_retained_message_is_no_sign_of_life():
+    async def body(_, one, other):
+        phone, sensor = await Device().connect(other, "phone"), await Device().connect(one, "sensor")
+        await phone.subscribe("air/#?* then silent 10ms per topic")
+        sensor.send(PublishPacket("air/28", b"1", retain=True))
+        assert json.loads((await phone.message())[1])["what"] == "silent"
+        sensor.send(PublishPacket("air/28", b"", retain=True), PublishPacket("air/28", b"2"))
+        back = json.loads((await phone.message())[1])
+        assert (back["what"], back["attributes"]["value"]) == ("back", 2)
+
+    in_cluster(body, config=SOON)
+
+
+@pytest.mark.parametrize("version", [4, 5])
+def test_skipped_readings_are_reported_where_no_reading_is_expected(version):
+    async def body(_, one, other):
+        phone, sensor = await Device(version).connect(other, "phone"), await Device().connect(one, "sensor")
+        await phone.subscribe("air/28?* then only x > 0 at time")
+        await phone.subscribe("air/+?* then when x > 5 per topic at time")
+        payloads = b'{"x": 0, "time": 5}', b'{"x": "unavailable", "time": 6}', b'{"x": 0, "time": "noon"}'
+        sensor.send(*(PublishPacket("air/28", payload) for payload in payloads))
+        topic, payload = await phone.message()
+        notice = json.loads(payload)
+        assert (topic, notice["what"], notice["reason"], notice["count"]) == ("air/skipped", "skipped", "no_time", 1)
+        sensor.send(PublishPacket("air/28", b'{"x": 1, "time": 7}'))
+        assert await phone.message() == ("air/28", b'{"x": 1, "time": 7}')
 
     in_cluster(body)
