@@ -143,6 +143,17 @@ class Admin:
         """
         return await self._request("usage", {})
 
+    async def payloads(self) -> Document:
+        """Return the MQTT payloads that yielded no attributes, counted since each connection point started.
+
+        Returns:
+            A dict with the number of `unread` payloads, the number of single `skipped_values`, the unreachable
+                (`missing`) connection points, and `samples` for the latest topics. A sample has `topic`, `client_id`,
+                `count`, `bytes`, the start of the payload as text (`sample`), the `problem`, and the entry for
+                `mqtt.payloads` that would read the payload (`setting`), or None.
+        """
+        return await self._request("payloads", {})
+
     async def abort(self) -> Document:
         """Abort the running scaling operation and return it. A step that is already committed completes first."""
         number: int = (await self._request("abort", {}))["operation"]

@@ -50,6 +50,7 @@ from cluster.messages import (
     Instruction,
     Kill,
     ListClients,
+    ListUnreadPayloads,
     ListUsage,
     Log,
     NameOutputClients,
@@ -93,7 +94,7 @@ class Handler(Protocol):
 
 def _needs_no_disk(instruction: Instruction) -> bool:
     return isinstance(instruction, Send) and isinstance(
-        instruction.message, Status | Answer | Explain | ListClients | ListUsage | Drain
+        instruction.message, Status | Answer | Explain | ListClients | ListUnreadPayloads | ListUsage | Drain
     )
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+import msgspec
+
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
@@ -42,6 +44,7 @@ from cluster.messages import (
     Install,
     KeepSession,
     ListClients,
+    ListUnreadPayloads,
     ListUsage,
     Message,
     MoveClients,
@@ -183,6 +186,8 @@ class PeerMessages:
                 self._out.append(
                     Send(peer, clients_listed(message, self._membership.slot, self._table, self._clock.now_ms))
                 )
+            case ListUnreadPayloads(question):
+                self._out.append(Send(peer, Explained(question, msgspec.json.encode(parts.payloads.losses.report()))))
             case ListUsage():
                 self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))
             case Drain():

@@ -164,7 +164,7 @@ class Coordinator:
         match event:
             case Received(peer, StatusRequest()):
                 shared.out.append(Send(peer, Status(msgspec.json.encode(self.status()))))
-            case Received(peer, OperatorRequest("why" | "clients" | "usage") as request):
+            case Received(peer, OperatorRequest("why" | "clients" | "usage" | "payloads") as request):
                 self._requests.pass_on(peer, request)
             case Received(peer, OperatorRequest() as request):
                 answer = self._requests.answer(request, self.autoscaler)

@@ -1,4 +1,4 @@
-"""Forwards the operator queries `why`, `clients` and `usage` to the connection points, and merges the replies.
+"""Forwards the operator queries `why`, `clients`, `usage` and `payloads` to connection points, and merges replies.
 
 `why` goes to the subscriber's and the publisher's connection points; the other queries go to all. If a connection point
 fails or does not reply within ANSWER_MS, the operator receives an error that names it.
@@ -22,6 +22,7 @@ from cluster.messages import (
     Explained,
     Instruction,
     ListClients,
+    ListUnreadPayloads,
     ListUsage,
     Peer,
     Send,
@@ -131,10 +132,14 @@ class Queries:
         """Start a `usage` query. `points` maps each connection point to the reason it is unreachable, or None."""
         return self._ask_all(operator, ListUsage(self._asked + 1), _joined_usage, points, now_ms)
 
+    def ask_for_payloads(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
+        """Start a `payloads` query. `points` maps each connection point to the reason it is unreachable, or None."""
+        return self._ask_all(operator, ListUnreadPayloads(self._asked + 1), _joined_payloads, points, now_ms)
+
     def _ask_all(
         self,
         operator: Peer,
-        query: ListClients | ListUsage,
+        query: ListClients | ListUnreadPayloads | ListUsage,
         joined: Callable[[list[str], list[Document]], Document],
         points: Mapping[Peer, str | None],
         now_ms: int,
@@ -191,6 +196,12 @@ def _joined_usage(missing: list[str], answers: list[Document]) -> Document:
         for name, usage in msgspec.convert(answer, dict[str, Usage]).items():
             users.setdefault(name, Usage()).add(usage)
     return {"users": msgspec.to_builtins(users, order="deterministic"), "missing": missing}
+
+
+def _joined_payloads(missing: list[str], answers: list[Document]) -> Document:
+    samples = sorted((one for answer in answers for one in answer["samples"]), key=lambda one: one["topic"])
+    counts = {name: sum(answer[name] for answer in answers) for name in ("unread", "skipped_values")}
+    return {**counts, "samples": samples, "missing": missing}
 
 
 def _joined_clients(request: ClientsRequest, missing: list[str], answers: list[Document]) -> Document:

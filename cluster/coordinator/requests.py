@@ -82,6 +82,8 @@ class OperatorRequests:
         try:
             if request.command == "usage":
                 asked = self._queries.ask_for_usage(operator, points, shared.now_ms)
+            elif request.command == "payloads":
+                asked = self._queries.ask_for_payloads(operator, points, shared.now_ms)
             elif request.command == "clients":
                 asked = self._queries.ask_for_clients(operator, arguments, points, shared.now_ms)
             else:

@@ -162,6 +162,7 @@ from cluster.messages.operators import (
     Explain,
     Explained,
     ListClients,
+    ListUnreadPayloads,
     ListUsage,
     OperatorMessage,
     OperatorRequest,
@@ -180,7 +181,7 @@ from cluster.messages.publications import (
     Run,
 )
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
-from cluster.messages.relay import Relay, Relayed
+from cluster.messages.relay import Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
     ClientBegan,
@@ -241,6 +242,7 @@ from cluster.messages.valid import (
     TakenValid,
     TakeValid,
     ValidPublication,
+    ValidSearches,
     WithdrawnValid,
     WithdrawValid,
 )
@@ -370,6 +372,7 @@ __all__ = [
     "LaneUp",
     "Left",
     "ListClients",
+    "ListUnreadPayloads",
     "ListUsage",
     "Loads",
     "Log",
@@ -425,6 +428,7 @@ __all__ = [
     "SessionOpened",
     "SessionTaken",
     "Settled",
+    "SharedRuleSkipped",
     "Spawn",
     "SpawnFailed",
     "StartCondition",
@@ -445,6 +449,7 @@ __all__ = [
     "Users",
     "UsersInForce",
     "ValidPublication",
+    "ValidSearches",
     "WithdrawValid",
     "WithdrawnValid",
     "client_key",

@@ -59,11 +59,27 @@ class ListUsage(Message, frozen=True, array_like=True, tag=127, gc=False):
     question: int
 
 
+class ListUnreadPayloads(Message, frozen=True, array_like=True, tag=126, gc=False):
+    """Coordinator to connection point: report the payloads that yielded no attributes. `question` is the query id."""
+
+    question: int
+
+
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
-    """Connection point to coordinator: the JSON reply to an operator's `why`, `clients` or `usage` query."""
+    """Connection point to coordinator: the JSON reply to an operator's query, such as `why` or `clients`."""
 
     question: int
     document: bytes
 
 
-OperatorMessage = StatusRequest | Status | OperatorRequest | Answer | Explain | ListClients | ListUsage | Explained
+OperatorMessage = (
+    StatusRequest
+    | Status
+    | OperatorRequest
+    | Answer
+    | Explain
+    | ListClients
+    | ListUnreadPayloads
+    | ListUsage
+    | Explained
+)

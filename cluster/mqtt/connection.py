@@ -149,9 +149,10 @@ class MqttConnection:
         self._settings = settings
         self._has_users = has_users
         self._reader = PacketReader(settings.packet_bytes, topic_aliases=link_limits.TOPIC_ALIASES, topics=topics)
-        self._plain = PlainReader(settings, topics, payloads)
+        self._payloads = payloads.for_client()
+        self._plain = PlainReader(settings, topics, self._payloads)
         self.link = MqttLink()
-        self._publishing = MqttPublishing(self.link, settings, payloads)
+        self._publishing = MqttPublishing(self.link, settings, self._payloads)
         self._subscribing = Subscribing(self.link, settings)
         self._exchanges = Exchanges(self.link)
         self._delivering = Delivering(self.link, self._subscribing, self._exchanges)
@@ -441,6 +442,8 @@ class MqttConnection:
             self._subscribing.clear(number for number, _ in self._resumed)
         self._resumed.clear()
         self.link.client_id = frame.client_id or self.link.client_id
+        self._payloads.client_id = self.link.client_id
+        self._payloads.user = self.link.client_id.partition("/")[0] if self._has_users else ""
         self._publishing.allow(0, frame.publish_window, frame.publish_window_bytes)
         asked_s = self._connect.properties.session_expiry_interval or 0
         properties = Properties(

@@ -99,14 +99,12 @@ def child(node: Any, key: str) -> Any:
     return node.get(key) if type(node) is dict else None
 
 
-def time_and_position(document: Any, content: Any) -> Iterator[tuple[str, Any]]:
+def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[str, Any]]:
     """Yield the time and the first position that a payload has outside `content`, the part at a rule's `root`.
 
     Each value is yielded under its own path, and as `time`, `lat` or `lon`. Lists are not searched, because they hold
     the positions of gateways. No position is yielded if `content` has one.
     """
-    if type(document) is not dict:
-        return
     for key in _TIME_KEYS:
         if type(document.get(key)) in (str, int, float):
             yield from ((key, document[key]), ("time", document[key]))

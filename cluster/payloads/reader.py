@@ -6,7 +6,7 @@
         -> value = 21.7, topic = ...
 
 If two sources provide the same name, the first of these wins: the topic, the device table, the rule's `attributes`, the
-payload's own values, the time and position outside the rule's `root`, and values in lists. When a publication is full,
+payload's own values, the values outside the rule's `root`, and values in lists. When a publication is full,
 values are dropped in the opposite order.
 """
 
@@ -302,16 +302,13 @@ class PayloadReader:
             collector.queue_list(content)
         elif content is not None:
             collector.add(meaning.value, content)
-        if meaning.root:
-            is_empty = not collector.found and not collector.lists
-            for name, value in time_and_position(document, content):
-                if name not in collector.found:
-                    collector.add(name, value)
-            if is_empty:
-                return document, problem
+        is_root_empty = bool(meaning.root) and not collector.found and not collector.lists
+        if meaning.root and type(document) is dict:
+            outside = document.items() if meaning.keeps_paths else time_and_position(document, content)
+            collector.add_members(member for member in outside if member[0] not in collector.found)
         if collector.lists and meaning.lists:
             collector.expand_lists(self.space_bytes(topic, payload))
-        return document, "" if collector.found else problem
+        return document, problem if is_root_empty or not collector.found else ""
 
     def _add_configured(
         self, collector: Collector, topic: str, document: Any, meaning: TopicMeaning, fixed: Mapping[str, Value]

@@ -50,6 +50,8 @@ class TopicMeaning(msgspec.Struct, frozen=True):
     mapping: ValueMapping | None = None
     is_plain: bool = True
     """Whether a flat JSON object and the captured topic levels are already the complete attributes."""
+    keeps_paths: bool = False
+    """Whether all values also keep the names that they have without `root`, so that a preset breaks no filter."""
 
 
 class CompiledRule:
@@ -73,7 +75,8 @@ class CompiledRule:
         mapping = ValueMapping(sources, rule.numbers, rule.timezone) if sources or rule.numbers else None
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
-        self._meaning = TopicMeaning({}, root, rule.value, rule.format, rule.lists, mapping, is_plain)
+        keeps_paths = rule.preset is not None
+        self._meaning = TopicMeaning({}, root, rule.value, rule.format, rule.lists, mapping, is_plain, keeps_paths)
 
     def meaning(self, topic: str) -> TopicMeaning | None:
         """Return how this payload rule reads the topic's messages, or None if the topic does not match."""

@@ -41,6 +41,7 @@ from cluster.messages import (
     Status,
     Tick,
 )
+from cluster.readings.devices import with_devices
 from cluster.testing.assembly import Assembly
 from cluster.testing.users import LocalUsers, local_users
 from cluster.users.document import encode
@@ -91,7 +92,7 @@ class LocalCluster:
 
     async def __aenter__(self) -> LocalCluster:
         self._loop = asyncio.get_running_loop()
-        self._assembly = Assembly(self._config, self._client_output, lambda: time.time_ns() // 1000)
+        self._assembly = Assembly(with_devices(self._config), self._client_output, lambda: time.time_ns() // 1000)
         self._assembly.stopper = self._stop
         if self._users is not None:
             arguments = msgspec.json.encode({"document": encode(self._users)})

@@ -3,6 +3,8 @@
 from playwright.async_api import expect
 
 from cluster.errors import KittiwakeError
+from cluster.mqtt.packets import PublishPacket
+from tests.unit.mqtt.device import Device
 from tests.web.browser import accessibility_findings, opened
 from tests.web.console_site import console_of
 from tests.web.test_console import set_users
@@ -126,3 +128,20 @@ async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_p
         await page.keyboard.press("Enter")
         await press(page, "button", "Log out")
         await expect(page.get_by_role("heading", level=1)).to_have_text("Operators' console")
+
+
+async def test_an_unread_payload_is_shown_as_text_with_its_setting(tmp_path, browser):
+    async with console_of(tmp_path) as console, opened(browser, f"{console.url}/cluster#{console.key}") as page:
+        main = page.get_by_role("main")
+        await press(page, "link", "Payloads")
+        await expect(main).to_contain_text("None.")
+        device = await Device().connect(await console.cluster.listen_mqtt(), "plc-7")
+        device.send(
+            PublishPacket("plc/7", b"\xfb\x40\x34\x80\0\0\0\0\0"), PublishPacket("<img>", f"{{{HOSTILE}".encode())
+        )
+        await expect(main).to_contain_text("2 MQTT payloads yielded no attributes")
+        await expect(main).to_contain_text('- {topic: "plc/7", format: cbor}')
+        await expect(main).to_contain_text(HOSTILE)
+        await check_screen(page)
+        await console.ask("payloads", status=401, token="wrong")
+        await Device.close_all()

@@ -140,6 +140,8 @@ class _Console:
             case "clients":
                 wanted = await _body(request, _Clients)
                 return await self._watch.clients(wanted.prefix, wanted.order)
+            case "payloads":
+                return await self._watch.payloads()
             case "try":
                 return await trying.tried((await _body(request, _Try)).text, self._config, self._sample)
             case "find":

@@ -84,6 +84,9 @@ class ClusterWatch:
         busiest = await self._answers.get("busiest", lambda: self._admin().busiest(10), FRESH_S)
         return await self._clients(prefix, order) | {"busiest": busiest["subscriptions"]}
 
+    async def payloads(self) -> Document:
+        return await self._answers.get("payloads", self._admin().payloads, 2 * FRESH_S)
+
     async def _clients(self, prefix: str, order: str) -> Document:
         # A connection point needs about 2 ms per 1,000 sessions to answer, so cache longer if there are many.
         status = await self.status()

@@ -101,6 +101,12 @@ def test_the_map_gets_station_time_and_position(reader, topic, payload, reading)
     assert reading in readings_of(reader.attributes(topic, json.dumps(payload).encode()), ReadingColumns(), T + 5)
 
 
+@pytest.mark.parametrize(("topic", "payload", "_"), MESSAGES, ids=[one[0] for one in MESSAGES])
+def test_a_preset_keeps_the_names_that_filters_already_use(reader, topic, payload, _):
+    encoded = json.dumps(payload).encode()
+    assert reader.attributes(topic, encoded).keys() >= read(encoded).keys() - {"value"}
+
+
 @pytest.mark.parametrize(
     "topic", ["zigbee2mqtt/bridge/state", "zigbee2mqtt/a/b/set", "zigbee2mqtt/a/availability", "owntracks/a/b/cmd"]
 )

@@ -6,6 +6,7 @@ import * as clients from "./clients.js";
 import * as cluster from "./cluster.js";
 import { loginView } from "./login.js";
 import { capital, clock } from "./parts.js";
+import * as payloads from "./payloads.js";
 import { ask, Query, session, setToken } from "./session.js";
 import * as size from "./size.js";
 import * as trying from "./try.js";
@@ -20,7 +21,7 @@ import * as why from "./why.js";
  */
 
 /** @type {Record<string, ConsoleScreen>} */
-const SCREENS = { cluster, size, clients, try: trying, why };
+const SCREENS = { cluster, size, clients, payloads, try: trying, why };
 const REFRESH_MS = 1000;
 
 const status = new Query("status");

@@ -1,0 +1,60 @@
+// The Payloads screen: MQTT payloads that yielded no attributes, each with the setting that would read it.
+
+import { html, nothing } from "../vendor/lit-html.js";
+import { link } from "./address.js";
+import { count, failureView, plural } from "./parts.js";
+import { Query } from "./session.js";
+
+const payloads = new Query("payloads");
+
+export const question = "Which payloads are invisible to filters?";
+
+export function refresh() {
+  payloads.load();
+}
+
+export function view() {
+  return html`${failureView(payloads)} ${payloads.data ? answerView(payloads.data) : nothing}`;
+}
+
+/** @param {{unread: number, skipped_values: number, samples: any[], missing: string[]}} answer */
+function answerView({ unread, skipped_values, samples, missing }) {
+  return html`
+    ${missing.length ? html`<p class="failure">The payloads of ${missing.join(", ")} are missing: no answer.</p>` : nothing}
+    ${unread
+      ? html`<p class="answer warn">
+          <b>${plural(unread, "MQTT payload")} yielded no attributes.</b>
+          Subscribers to their topics received them, but filters, rules and the map saw none of their values.
+        </p>`
+      : html`<p class="answer good"><b>None.</b> Every MQTT payload has yielded attributes.</p>`}
+    ${samples.length
+      ? html`<section class="card stack">
+          <h2>The latest of each topic</h2>
+          <ul class="rows">${samples.map(sampleView)}</ul>
+          <p class="muted">
+            The first matching entry of <code>mqtt.payloads</code> applies, after a restart.
+            An entry with <code>format: none</code> stops these reports for its topics.
+          </p>
+        </section>`
+      : nothing}
+    <p class="muted">
+      Single values that were skipped because they were broken or beyond a limit: ${count(skipped_values)}.
+      Both counts start when a connection point starts.
+    </p>`;
+}
+
+/** @param {any} one */
+function sampleView({ topic, client_id, count: times, bytes, sample, problem, setting }) {
+  return html`<li>
+    <span class="origin">
+      <b><bdi>${topic}</bdi></b>
+      ${client_id ? html`from <a href=${link("clients", { prefix: client_id })}><bdi>${client_id}</bdi></a>` : "in a will"},
+      ${plural(bytes, "byte")}, ${plural(times, "time")}
+    </span>
+    <pre class="code">${sample}</pre>
+    <span>
+      The payload ${problem}.
+      ${setting ? html`To read it, add this to <code>mqtt.payloads</code>: <code>- ${setting}</code>` : "No setting is known to read it."}
+    </span>
+  </li>`;
+}
