@@ -1,0 +1,1 @@
+"""Compares Kittiwake with a real Mosquitto, which the tests start on loopback."""

@@ -1,0 +1,12 @@
+"""Each client sees the same from Kittiwake as from Mosquitto."""
+
+from __future__ import annotations
+
+from tests.differential.mosquitto import NEEDED, mosquitto
+from tests.differential.sequences import SETTINGS, compare
+
+
+@NEEDED
+def test_random_sequences():
+    with mosquitto(*SETTINGS) as port:
+        assert sum(compare(seed, port) for seed in range(25)) > 100
