@@ -37,6 +37,9 @@ class SocketOwner(Protocol):
     def full(self, client: ClientSocket, full: bool) -> None:
         """Report that the client's write buffer became full, or has drained."""
 
+    def handshake_failed(self, address: str, reason: str) -> None:
+        """Report a client that violated the TLS or WebSocket protocol."""
+
     def closed(self, client: ClientSocket) -> None:
         """Unregister a closed connection."""
 

@@ -87,7 +87,7 @@ class Clients:
     def _handshakes_with(self, files: CertificateFiles | None) -> Handshakes | None:
         if files is None:
             return None
-        self._all_handshakes.append(Handshakes(files, self._handshake_failed))
+        self._all_handshakes.append(Handshakes(files, self.handshake_failed))
         return self._all_handshakes[-1]
 
     def _acceptor(self, make: Callable[[], ClientSocket], handshakes: Handshakes | None) -> Acceptor:
@@ -167,7 +167,7 @@ class Clients:
             ClientConnected(client.number, client.address, client.certificate_name, client.PROTOCOL, client.listener)
         )
 
-    def _handshake_failed(self, address: str, reason: str) -> None:
+    def handshake_failed(self, address: str, reason: str) -> None:
         self._dispatch(HandshakeFailed(address, reason))
 
     def received(self, client: ClientSocket, data: bytes) -> None:

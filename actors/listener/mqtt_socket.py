@@ -21,7 +21,7 @@ GET = ord("G")
 class WebRules(NamedTuple):
     origins: Sequence[str]
     message_bytes: int
-    """Maximum message size. A message is buffered until it is complete."""
+    """Maximum size of a message, which may carry several packets. A message is buffered until it is complete."""
 
 
 class MqttSocket(ClientSocket):
@@ -51,6 +51,9 @@ class MqttSocket(ClientSocket):
         else:
             if data := self._web.received(data):
                 self._owner.received(self, data)
+            if refusal := self._web.refusal:
+                self._owner.handshake_failed(self.address, f"WebSocket: {refusal}")
+                self._web.close()
             self._answer()
 
     def pollable_descriptor(self) -> int | None:

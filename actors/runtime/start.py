@@ -26,6 +26,7 @@ from actors.storage.database import StoreError
 from actors.storage.session_store import DeadLetters, SessionStore, Writer, dead_letters_path, sessions_path
 from cluster.client.address import EVERYWHERE
 from cluster.config import Config
+from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.coordinator.machine import Coordinator
@@ -212,7 +213,7 @@ async def start_role(
             client_host, client_port = await shell.bind_clients()
             clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"
             mqtt = _mqtt_port(peer.slot, config, client_address)
-            rules = WebRules(config.mqtt.origins, config.client_limits.frame_bytes)
+            rules = WebRules(config.mqtt.origins, mqtt_limits(config).packet_bytes + config.client_limits.frame_bytes)
             await bind_listeners(shell.clients, config, peer.slot, rules)
             if mqtt is not None:
                 client_host, client_port = await shell.clients.bind_mqtt(

@@ -189,7 +189,7 @@ class MqttDevices(Settings, frozen=True):
 
 
 class MqttSettings(Settings, frozen=True):
-    """The MQTT port, which also serves WebSocket clients at `/mqtt`, and how payloads are decoded. It uses the host and
+    """The MQTT port, which also serves WebSocket clients, and how payloads are decoded. It uses the host and
     TLS settings of `client_port`.
 
     enabled: false disables the MQTT port and all `listeners`.
@@ -200,7 +200,8 @@ class MqttSettings(Settings, frozen=True):
     origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
     from the broker's own host are always allowed.
     where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
-    disables content filters.
+    disables this prefix.
+    filter_suffix: Whether `?` in a subscription can start a content filter, as in `air/28?no2 > 40`.
     payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or `{topic: "air/{station}",
     root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule, the format is detected.
     devices: A CSV file that gives fixed sensors a position and other attributes. Its first column identifies the
@@ -221,6 +222,7 @@ class MqttSettings(Settings, frozen=True):
     keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
     sys_interval_s: Annotated[int, Meta(ge=1)] = 10
     listeners: list[MqttListener] = []
+    filter_suffix: bool = True
     devices: str | MqttDevices | None = None
 
 

@@ -270,6 +270,11 @@ class Journal:
         """The number of batches that were handed over for writing and are not on disk yet."""
         return len(self._batches)
 
+    @property
+    def has_callbacks(self) -> bool:
+        """Whether a callback waits for the current batch to be written."""
+        return bool(self._actions)
+
     def write(self, write: Write) -> None:
         """Add a write to the current batch."""
         self._writes.append(write)

@@ -176,8 +176,12 @@ class ConnectionPoint:
                 pass
         if self._mqtt.pending:
             self._mqtt.flush()
-            if type(event) is Drained and (parts.notification_writer.has_more() or self._turns.has_more()):
-                self._out.append(Again())  # the flush has freed credit or queued requests after the round ended
+            if type(event) is Drained and (
+                parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
+            ):
+                self._out.append(
+                    Again()
+                )  # the flush has freed credit, or queued requests or writes, after the round ended
         parts.forwarder.send_changes()
         return self._out.take()
 

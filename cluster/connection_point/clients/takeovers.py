@@ -25,7 +25,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import COORDINATOR_PEER, Send, SessionClosed, TakeoverBarrier
+from cluster.messages import COORDINATOR_PEER, Again, Send, SessionClosed, TakeoverBarrier
 
 WAIT_MS: Final = 2000
 
@@ -117,6 +117,7 @@ class Takeovers:
                 self._waiting.append(one)
             else:
                 one.action()
+                self._out.append(Again())  # a client that got CONNACK may now submit its waiting packets
 
     def _when(self, is_blocked: Callable[[], bool], action: Action) -> None:
         if is_blocked():

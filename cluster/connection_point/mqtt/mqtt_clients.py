@@ -74,6 +74,7 @@ class MqttClients:
             string_bytes=limits.string_bytes,
             partial_packet_ms=own_limits.partial_packet_ms,
             where=config.mqtt.where,
+            filter_suffix=config.mqtt.filter_suffix,
             keep_alive_s=config.mqtt.keep_alive_s_max or 0,
             separate_copies=tuple(config.mqtt.separate_copies),
             expiry_s_max=config.durable.expires_s_max,

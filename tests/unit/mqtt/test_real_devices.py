@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from cluster.config import MqttSettings
 from cluster.messages import ClientBytes
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
@@ -150,6 +151,13 @@ def test_a_question_mark_without_a_filter_is_part_of_the_topic(text, topic, sess
     reader.say(UnsubscribePacket(2, (text.partition("?")[0] or "x",)))
     site.device("door").say(PublishPacket(topic, b'{"n":2}'))
     assert reader.messages() == [(topic, '{"n":2}')]
+
+
+def test_the_filter_suffix_can_be_turned_off():
+    site = Site(mqtt=MqttSettings(filter_suffix=False))
+    reader = site.device("reader", "get?id=5")
+    reader.say(PublishPacket("get", b'{"id":5}'), PublishPacket("get?id=5", b"1"))
+    assert reader.messages() == [("get?id=5", "1")]
 
 
 def test_mqtt_3_1_sets_dup_on_retransmitted_requests():

@@ -24,6 +24,8 @@ from actors.runtime.start import MQTT_PORT, _client_port, _mqtt_port
 from cluster.client import connect
 from cluster.config import ClientPort, Config, MqttSettings, TlsFiles
 from cluster.messages import CONNECTION_POINT, ClientClosed, ClientConnected, Event, Peer
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import PubackPacket, PublishPacket
 from tests.unit.actors.runtime.test_shells import LOOPBACK, Sockets, sockets
 from tests.unit.client.certificates import Authority
 from tests.unit.conversation import conversation
@@ -113,6 +115,20 @@ async def test_by_web_socket_messages_are_binary_and_bounded() -> None:
                 assert client.subprotocol == (offered and offered[-1])
                 await client.send(HELLO)
                 assert await client.recv() == WELCOME
+
+
+@conversation
+async def test_by_web_socket_a_large_packet_passes_and_a_refusal_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async with serving() as (_, port):
+        with pytest.raises(InvalidStatus, match="403"):
+            await open_web_socket(f"ws://{LOOPBACK}:{port}", origin="https://elsewhere.example")  # type: ignore[arg-type]
+        async with open_web_socket(f"ws://{LOOPBACK}:{port}") as client:
+            await client.send(HELLO)
+            assert await client.recv() == WELCOME
+            await client.send(encode(PublishPacket("devices", b"x" * 2_000_000, 1, packet_id=1), 4))
+            assert await client.recv() == encode(PubackPacket(1), 4)
+    (line,) = [one for one in caplog.messages if "refused" in one]
+    assert f"from {LOOPBACK}: WebSocket: pages of https://elsewhere.example may not connect" in line
 
 
 def request(origin: str | None, host: str) -> bytes:
