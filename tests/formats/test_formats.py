@@ -17,6 +17,7 @@ from actors.web.history import index
 from autoscaler.inputs import recording
 from cluster.output import manifest
 from cluster.output.errors import OutputError
+from cluster.users.document import User, decode
 from tests.formats import schemas
 from tests.outside import RELEASED, RELEASES, needs_folder
 
@@ -71,6 +72,13 @@ def test_an_older_database_is_upgraded_and_a_newer_one_is_refused(tmp_path, kind
     with pytest.raises(error, match=f"{path.name}: {newer(number)}"):
         opens(path)
     assert path.read_bytes() == before
+
+
+def test_users_stored_in_coordinator_format_2_gain_no_access():
+    stored = {"roles": {"r": {"publish": "all"}}, "users": {"a": {"role": "r", "certificate": "a.example"}}}
+    users = decode(msgspec.msgpack.encode(stored))
+    assert users.users == {"a": User(role="r", certificate="a.example", anonymous=False, listeners=())}
+    assert not users.has_guests
 
 
 def test_a_newer_history_is_not_read(tmp_path):
