@@ -75,7 +75,7 @@ def _check(form: NormalForm) -> None:
                 if atom.operator not in patterns.OPERATORS:
                     raise ValueError(f"operator {atom.operator!r}")
                 if atom.operator == "like":
-                    patterns.split_like(atom.text)
+                    patterns.check_like(atom.text)
             elif isinstance(atom, Near):
                 numbers = (atom.centre_latitude, atom.centre_longitude, atom.metres)
             elif isinstance(atom, InPolygon):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,16 +13,19 @@ from cluster.language.builder import Attribute, Expression
 from cluster.language.evaluate import evaluate
 from cluster.language.explain import Explanation, explain
 from cluster.language.json_form import json_of, tree_of_json
+from cluster.language.lexer import KEYWORDS
 from cluster.language.limits import AREAS_BYTES, DEFAULT_LIMITS, FilterLimits, counted_bytes
-from cluster.language.normal import NormalForm
+from cluster.language.normal import NormalForm, OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import normal_form_text, text_of
 from cluster.language.text import tree_of_text
-from cluster.language.tree import Tree, attributes_of, check_limits, measure
+from cluster.language.tree import Comparison, Tree, attributes_of, check_limits, measure
 
 # Canonical text is at most this many times longer than its source (an escaped control character takes six bytes, and
 # `1e15` prints as 18 characters). So a short source fits the size limit without being printed to check.
 _GROWTH = 8
+_EQUALS_TEXT = re.compile(r'([A-Za-z_][A-Za-z0-9_]*) == "([ !#-\[\]-~]*)"')
+"""The canonical text of an exact MQTT topic and similar filters. Clients open thousands, so they bypass the parser."""
 
 
 class FilterCost(msgspec.Struct, frozen=True):
@@ -127,6 +131,10 @@ def parse(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
     """
     if not isinstance(text, str):
         raise FilterError(f"the text of a filter must be a string, not {type(text).__name__}")
+    equality = _EQUALS_TEXT.fullmatch(text)
+    if equality and len(text) <= min(limits.text_bytes, limits.name_bytes) and equality[1].lower() not in KEYWORDS:
+        name, value = equality.groups()
+        return Filter(Comparison(name, "==", value), ((OneOf(name, (value,)),),), text)
     tree = tree_of_text(text, limits)
     canonical = None
     try:

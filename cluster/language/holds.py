@@ -37,33 +37,39 @@ _KIND_OF_TYPE: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: S
 
 def normal_matches(form: NormalForm, attributes: Mapping[str, object]) -> bool:
     """Return whether any conjunction of the normal form holds. Equivalent to `evaluate(tree, attributes) is True`."""
-    return any(conjunction_holds(conjunction, attributes) for conjunction in form)
+    for conjunction in form:  # plain loops take half the time of `any` and `all`
+        for atom in conjunction:
+            if not holds(atom, attributes):
+                break
+        else:
+            return True
+    return False
 
 
 def conjunction_holds(conjunction: Conjunction, attributes: Mapping[str, object]) -> bool:
-    return all(holds(atom, attributes) for atom in conjunction)
+    return normal_matches((conjunction,), attributes)
 
 
 def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
     if type(atom) is Near or type(atom) is InPolygon:
         return _position_holds(atom, attributes)
-    assert not isinstance(atom, GeoAtom)
-    return value_holds(atom, attributes.get(atom.attribute, _ABSENT))
+    return value_holds(atom, attributes.get(atom.attribute, _ABSENT))  # type: ignore[arg-type, union-attr]
 
 
 def value_holds(atom: Kinds | Interval | StringInterval | OneOf | Pattern, value: object = _ABSENT) -> bool:
     """Return whether a value passes one attribute test (atom) of a filter. Omit `value` for an absent attribute."""
     kind = ABSENT if value is _ABSENT else _KIND_OF_TYPE.get(type(value), 0)
-    if isinstance(atom, Interval):
+    if type(atom) is Interval:
         return kind == NUMBER and _inside(value, atom.low, atom.high, atom.low_open, atom.high_open)
-    if isinstance(atom, OneOf):
+    if type(atom) is OneOf:
         return _is_member(value, kind, atom)
-    if isinstance(atom, StringInterval):
+    if type(atom) is StringInterval:
         return kind == STRING and _inside(value, atom.low, atom.high, atom.low_open, atom.high_open)
-    if isinstance(atom, Pattern):
+    if type(atom) is Pattern:
         if type(value) is not str:
             return False
         return string_test(atom.operator, atom.text)(value) is not atom.negated
+    assert type(atom) is Kinds, atom
     return bool(atom.mask & kind)
 
 

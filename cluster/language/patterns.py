@@ -14,8 +14,9 @@ Source: shift-and, Baeza-Yates and Gonnet, A new approach to text searching, CAC
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from cluster.errors import FilterError
 
@@ -23,6 +24,8 @@ OPERATORS = ("starts_with", "ends_with", "contains", "like")
 
 _ANY_ONE = None  # represents the `_` wildcard in a parsed segment
 _Piece = list[str | None]
+_WITHOUT_ANY_ONE = re.compile(r"(?:[^\\_]++|\\[%_\\])*+")
+_TEXT_OR_SIGN = re.compile(r"([^\\%]+)|\\(.)|%")
 
 
 def split_like(pattern: str) -> list[_Piece]:
@@ -51,6 +54,27 @@ def split_like(pattern: str) -> list[_Piece]:
     return pieces
 
 
+def literal_pieces(pattern: str) -> list[str] | None:
+    """Return the texts between a LIKE pattern's `%` wildcards; None if it has a `_` wildcard or an invalid escape."""
+    if "\\" not in pattern:
+        return None if "_" in pattern else pattern.split("%")
+    if not _WITHOUT_ANY_ONE.fullmatch(pattern):
+        return None
+    pieces = [""]
+    for text, escaped in _TEXT_OR_SIGN.findall(pattern):
+        if text or escaped:
+            pieces[-1] += text or escaped
+        else:
+            pieces.append("")
+    return pieces
+
+
+def check_like(pattern: str) -> None:
+    """Raise FilterError if a LIKE pattern has an invalid escape."""
+    if "\\" in pattern and not _WITHOUT_ANY_ONE.fullmatch(pattern):
+        split_like(pattern)
+
+
 def escape_like(text: str) -> str:
     """Return the LIKE pattern that matches exactly this text."""
     return text.replace("\\", "\\\\").replace("%", "\\%").replace("_", "\\_")
@@ -58,10 +82,10 @@ def escape_like(text: str) -> str:
 
 def simplify_like(pattern: str) -> tuple[str, str]:
     """Rewrite a LIKE pattern as `==`, `starts_with`, `ends_with` or `contains` if possible. Return (operator, text)."""
-    pieces = split_like(pattern)
-    if any(_ANY_ONE in piece for piece in pieces):
+    texts = literal_pieces(pattern)
+    if texts is None:
+        check_like(pattern)
         return "like", pattern
-    texts = ["".join(character for character in piece if character) for piece in pieces]
     if len(texts) == 1:
         return "==", texts[0]
     inner = [text for text in texts[1:-1] if text]
@@ -132,6 +156,18 @@ def _like(pattern: str) -> Callable[[str], bool]:
     return matches
 
 
+def _has_pieces(first: str, middle: list[str], last: str, text: str) -> bool:
+    start, end = len(first), len(text) - len(last)
+    if start > end or not text.startswith(first) or not text.endswith(last):
+        return False
+    for piece in middle:
+        start = text.find(piece, start, end)
+        if start < 0:
+            return False
+        start += len(piece)
+    return True
+
+
 @lru_cache(maxsize=4096)
 def string_test(operator: str, text: str) -> Callable[[str], bool]:
     if operator == "starts_with":
@@ -141,4 +177,7 @@ def string_test(operator: str, text: str) -> Callable[[str], bool]:
     if operator == "contains":
         return lambda value: text in value
     assert operator == "like", operator
-    return _like(text)
+    pieces = literal_pieces(text)
+    if pieces is None or len(pieces) == 1:
+        return _like(text)
+    return partial(_has_pieces, pieces[0], list(filter(None, pieces[1:-1])), pieces[-1])

@@ -6,7 +6,7 @@ infix negation where possible (`a not in (1)`).
 
 from __future__ import annotations
 
-import json
+from json.encoder import encode_basestring
 
 from cluster.language import normal
 from cluster.language.context import ContextName
@@ -68,7 +68,7 @@ def literal_text(value: Scalar | ContextName) -> str:
     if isinstance(value, str):
         if "\\" in value and value.isprintable():
             return "'" + value.replace("'", "''") + "'"
-        return json.dumps(value, ensure_ascii=False)
+        return encode_basestring(value)
     return repr(value)
 
 

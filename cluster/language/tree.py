@@ -200,8 +200,8 @@ def string_match(attribute: object, operator: str, text: object) -> StringMatch:
         raise FilterError(f"{operator} needs a string")
     if not text.isascii():
         _check_encodable(text)
-    if operator == "like" and "\\" in text:
-        patterns.split_like(text)  # validates the escapes
+    if operator == "like":
+        patterns.check_like(text)
     return StringMatch(attribute_name(attribute), operator, str(text))
 
 

@@ -78,7 +78,7 @@ class FilterParsing:
         if not self.has_worker or job.result is not None:
             return True
         if not job.needs_worker and len(text) <= CHEAP_CHARACTERS:
-            tried = job.task._replace(limits=self._low_limits).run()
+            tried = job.task.run(self._low_limits)
             if tried.error is None or tried.error.limit is None:
                 job.result = tried
                 return True

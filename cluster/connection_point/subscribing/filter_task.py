@@ -1,4 +1,7 @@
-"""Tasks that parse and normalise filters. A worker process can run them."""
+"""Tasks that parse and normalise filters. A worker process can run them.
+
+`run` takes lower limits than the task's own for a trial, which shows whether a filter is cheap.
+"""
 
 from __future__ import annotations
 
@@ -55,20 +58,20 @@ class FilterTask(NamedTuple):
     permission: Permission
     limits: FilterLimits
 
-    def run(self) -> ParsedSubscription:
+    def run(self, limits: FilterLimits | None = None) -> ParsedSubscription:
         """Parse and normalise the subscription. This typically takes 50 µs, and at most 250 ms."""
-        before = Work.merges
+        limits, before = limits or self.limits, Work.merges
         try:
-            filter, rule = read_subscription(self.text, self.limits)
+            filter, rule = read_subscription(self.text, limits)
             if rule is not None and rule.shared:
-                limits = self.permission.filter_limits(self.limits)
+                limits = self.permission.filter_limits(limits)
                 shared = shared_definition(self.text, self.permission.receives, limits)
                 return ParsedSubscription(Work.merges - before, None, self.text, None, shared_form(shared), shared)
             if names_in(filter):
-                template, form = template_of_text(filter, self.limits), b""
+                template, form = template_of_text(filter, limits), b""
             else:
-                read = read_filter(filter, self.limits)
-                template, form = read.tree, permitted_form(read, self.permission, self.limits)
+                read = read_filter(filter, limits)
+                template, form = read.tree, permitted_form(read, self.permission, limits)
         except FilterError as error:
             return ParsedSubscription(Work.merges - before, error)
         return ParsedSubscription(Work.merges - before, None, filter, rule, form, None, template)
@@ -89,11 +92,11 @@ class TreeTask(NamedTuple):
     permission: Permission
     limits: FilterLimits
 
-    def run(self) -> NormalisedTree:
+    def run(self, limits: FilterLimits | None = None) -> NormalisedTree:
         """Compute the normal form of the filter combined with the user's permission."""
-        before = Work.merges
+        limits, before = limits or self.limits, Work.merges
         try:
-            form = encode_normal(self.permission.joined(self.tree, self.limits))
+            form = encode_normal(self.permission.joined(self.tree, limits))
         except FilterError as error:
             # Store a copy of the error: the original's traceback would keep the partial normal form in memory.
             return NormalisedTree(Work.merges - before, copy.copy(error))
@@ -115,15 +118,15 @@ class DefinitionTask(NamedTuple):
     permission: Permission
     limits: FilterLimits
 
-    def run(self) -> ParsedDefinition:
-        frame, permission, before = self.frame, self.permission, Work.merges
+    def run(self, limits: FilterLimits | None = None) -> ParsedDefinition:
+        frame, permission, limits, before = self.frame, self.permission, limits or self.limits, Work.merges
         try:
             check_request(frame)
             definition = Definition("" if frame.action == "list" else frame.name)
             if frame.action != "list":
                 permission.check_defines(frame.name)
             if frame.action in ("define", "replace"):
-                limits = permission.filter_limits(self.limits)
+                limits = permission.filter_limits(limits)
                 definition = read_definition(frame.name, frame.filter, frame.of, limits)
                 check_subscription(replace(definition, receives=permission.receives), limits)
         except (FilterError, RefusedError) as error:

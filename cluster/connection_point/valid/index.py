@@ -19,9 +19,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import NamedTuple
 
 from cluster.language.normal import STRING, Conjunction, Kinds, NormalForm, OneOf, Pattern
-from cluster.language.patterns import split_like
+from cluster.language.patterns import literal_pieces, split_like
 
 Key = tuple[str, int, int]
 """(publisher, instance, sequence)."""
@@ -120,6 +121,8 @@ class ValidIndex:
 
         The sets belong to the index, so the caller must not modify them.
         """
+        if len(form) == 1:
+            return self._narrowed(form[0], now_ms)
         clauses = []
         for conjunction in form:
             clause = self._narrowed(conjunction, now_ms)
@@ -138,6 +141,9 @@ class ValidIndex:
 
     def _narrowed(self, conjunction: Conjunction, now_ms: int) -> list[Set[Key]] | None:
         """Return sets, smallest first, that each contain every match of the conjunction; None if there is none."""
+        only = conjunction[0] if len(conjunction) == 1 else None
+        if type(only) is OneOf and only.attribute == TOPIC and len(only.values) == 1 and not only.negated:
+            return [self._attributes[TOPIC].postings.of(hash(only.values[0]))]  # the usual MQTT subscription
         tests: list[Alternatives] = []
         patterns, unindexed = [], []
         for atom in conjunction:
@@ -179,7 +185,8 @@ class ValidIndex:
             for position, level in enumerate(shape.levels):
                 if level is not None:
                     last = position if position < shape.anchored else position + slack
-                    yield _occupied([*(one.of(hash(level)) for one in self._levels[position : last + 1]), deep])
+                    term = hash(level)
+                    yield _occupied([one.of(term) for one in self._levels[position : last + 1]] + [deep])
 
     def _build(self, names: list[str], now_ms: int) -> None:
         """Start indexing the first of these attributes, unless a build is running or all indexes are in use."""
@@ -207,8 +214,7 @@ class ValidIndex:
             assert {term: own.of(term) for term in own} == {term: right.of(term) for term in right}
 
 
-@dataclass(frozen=True, slots=True)
-class _Shape:
+class _Shape(NamedTuple):
     """A string pattern, split at its literal slashes."""
 
     levels: tuple[str | None, ...]
@@ -222,20 +228,22 @@ class _Shape:
 @lru_cache(maxsize=256)
 def _shape(operator: str, text: str) -> _Shape:
     pieces = {"starts_with": [text, ""], "ends_with": ["", text], "contains": ["", text, ""]}.get(operator)
-    levels: list[str | None] = [""]
-    for number, piece in enumerate(split_like(text) if pieces is None else pieces):
-        if number:
-            levels[-1] = None
-        for character in piece:
-            if character == "/":
-                levels.append("")
-            elif character is None:
-                levels[-1] = None
-            elif levels[-1] is not None:
-                levels[-1] += character
-    like = text if pieces is None else "%".join(pieces) if text == "/" else ""
-    anchored = levels.index(None) if None in levels else len(levels)
-    return _Shape(tuple(levels), anchored, like == "%/" * (len(levels) - 1) + "%")
+    pieces = pieces or literal_pieces(text)
+    only_counts_levels = pieces is not None and pieces == ["", *"/" * (len(pieces) - 2), ""]
+    if pieces is None:  # treat `_` like `%`, which matches more
+        pieces = [""]
+        for characters in split_like(text):
+            for character in (*characters, None):
+                if character is None:
+                    pieces.append("")
+                else:
+                    pieces[-1] += character
+        pieces.pop()
+    levels: list[str | None] = [*pieces[0].split("/")]
+    anchored = len(levels) - (len(pieces) > 1)
+    for piece in pieces[1:]:
+        levels[-1:] = [None, *piece.split("/")[1:]]
+    return _Shape(tuple(levels), anchored, only_counts_levels)
 
 
 def intersection(sets: list[Set[Key]]) -> Set[Key]:

@@ -99,7 +99,18 @@ class Initial:
     @property
     def over(self) -> bool:
         """Whether all matching retained publications have been received and consumed."""
-        return self.asking and all(part.ended and not part.buffer for part in self.parts.values())
+        for part in self.parts.values():
+            if part.buffer or not part.ended:
+                return False
+        return self.asking
+
+    @property
+    def waits(self) -> bool:
+        """Whether the merge needs another page from some connection point before it can continue."""
+        for part in self.parts.values():  # noqa: SIM110 - twice as fast as `any`
+            if not part.buffer and not part.ended:
+                return True
+        return False
 
     def take(
         self, most: int, most_bytes: int, wanted: Callable[[ValidPublication], bool] | None = None
@@ -114,9 +125,9 @@ class Initial:
         parts = self.parts.values()
         while len(chosen) < most and most_bytes > 0:
             heads = [part.buffer[0] for part in parts if part.buffer]
-            if not heads or any(not part.buffer and not part.ended for part in parts):
+            if not heads or (len(heads) < len(parts) and self.waits):
                 break
-            first = min(heads, key=_key)
+            first = heads[0] if len(heads) == 1 else min(heads, key=_key)
             key = _key(first)
             contested = False  # whether the results may also contain an older version of its replacing key
             for slot, part in self.parts.items():

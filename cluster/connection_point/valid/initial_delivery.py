@@ -26,7 +26,7 @@ from cluster.connection_point.valid.validity import PIECE, Validity
 from cluster.messages import Log, ValidPublication
 from cluster.wire.sequences import Watermarks
 
-SERVED_AT_ONCE = 16
+SERVED_AT_ONCE = 32
 """Maximum subscriptions per session that fetch retained publications at once. Each may buffer a page per peer."""
 
 FORGETTING_MS = 20_000
@@ -89,46 +89,49 @@ class InitialDelivery:
     def give(self, number: int, session: Session) -> None:
         """Write retained publications to the client while it has credit, and request further pages."""
         for initial in _being_served(session):
-            while credit := session.outbox.flight.credit:
-                found, passed = initial.take(
-                    min(credit, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial)
-                )
-                self._note_settled((*found, *passed))
-                given = found if session.guard is None else session.guard.admitted_valid(found)
-                given = addressed_valid(session, initial.number, given)
-                over = initial.over
-                if initial.number in session.folds:
-                    self._folds.take_valid(session, initial.number, given, last=over)
-                    given = []
-                if given or over:
-                    self._out.write(session, frame_of(initial.number, given, last=over))
-                    self._counters["valid_given"] += len(given)
-                if given:
-                    session.outbox.flight.add(len(given), sum(len(one.payload) + 28 for one in given))
-                if over:
+            if not session.outbox.flight.credit:
+                return
+            self._validity.ask_more(number, initial)
+            while not initial.waits and (credit := session.outbox.flight.credit):
+                if self._give_some(session, initial, credit):
                     self._validity.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
                     if not initial.prune(self._watermarks.upto):
                         del session.subscriptions.initials[initial.number]
-                if over or not found:
                     break
-            else:
-                return  # the client has no credit left
-            if not initial.over:
                 self._validity.ask_more(number, initial)
+
+    def _give_some(self, session: Session, initial: Initial, credit: int) -> bool:
+        """Write one frame of buffered retained publications; return whether the subscription now has all of them."""
+        given, passed = initial.take(min(credit, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial))
+        self._note_settled((*given, *passed))
+        if session.guard is not None:
+            given = session.guard.admitted_valid(given)
+        given = addressed_valid(session, initial.number, given)
+        over = initial.over
+        if initial.number in session.folds:
+            self._folds.take_valid(session, initial.number, given, last=over)
+            given = []
+        if given or over:
+            self._out.write(session, frame_of(initial.number, given, last=over))
+        if given:
+            self._counters["valid_given"] += len(given)
+            session.outbox.flight.add(len(given), sum([len(one.payload) + 28 for one in given]))
+        return over
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
         """Add retained publications to a durable session's queue while it has capacity, and request further pages."""
         for initial in _being_served(session):
-            if self._queue_some(session, durable, initial):
+            is_served = self._queue_some(session, durable, initial)
+            while not is_served and durable.accepts_valid(initial.number) and self._validity.ask_more(number, initial):
+                is_served = self._queue_some(session, durable, initial)
+            if is_served:
                 self._validity.forget(number, initial)
                 durable.served(initial.number)
                 if initial.number in session.folds:
                     self._folds.take_valid(session, initial.number, [], last=True)
                 if not initial.prune(self._came(session)):
                     del session.subscriptions.initials[initial.number]
-            elif durable.accepts_valid(initial.number):
-                self._validity.ask_more(number, initial)
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained publications; return whether the subscription now has all of them."""

@@ -139,6 +139,8 @@ class Replacing:
     @property
     def floor(self) -> int:
         """The version below which this connection point has completed all replacements of retained publications."""
+        if not self._claims:
+            return (self._count + 1) << SLOT_BITS
         pending = [version for claim in self._claims.values() for version in claim.decided.values()]
         return min(pending, default=(self._count + 1) << SLOT_BITS)
 

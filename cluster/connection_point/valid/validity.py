@@ -23,7 +23,7 @@ from itertools import islice
 
 from cluster.config import Config
 from cluster.connection_point.journal import Journal, OfValid, Recovered
-from cluster.connection_point.valid.initial import Initial, PartialAnswer
+from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.replacing import NOBODY, Deny, Permits, Replacing
 from cluster.connection_point.valid.search import ValidSearch
 from cluster.connection_point.valid.valid import (
@@ -47,6 +47,7 @@ from cluster.messages import (
     ReplaceValid,
     TakenValid,
     TakeValid,
+    ValidPublication,
     WithdrawnValid,
     WithdrawValid,
 )
@@ -60,6 +61,8 @@ WARNING_MS = 60_000
 """The minimum interval between log lines about publications that a limit kept from being retained."""
 LOOKS = 200
 """How many retained publications one search step may scan with a small filter, at about 5 us each."""
+DIRECT_LOOKS = 8
+"""A search of a connection point's own store that needs no more looks than this is answered without being queued."""
 LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 INDEXED_PER_LOOK = 4
@@ -133,6 +136,7 @@ class Validity:
         self._pieces: dict[tuple[int, int], ValidSearch] = {}  # running searches, by (requester's slot, request id)
         self._held_up: dict[tuple[int, int], ValidSearch] = {}  # searches blocked at an undecided publication
         self._unsent: dict[int, list[FindValid | FoundValid]] = {}  # by peer's slot; `step` sends them as one message
+        self._direct_looks = LOOKS  # what `ask_more` may still scan in this round
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
         self._floors: dict[int, int] = {}  # by slot, the highest `FoundValid.floor` received
         self._withdrawals: dict[int, Withdrawal] = {}
@@ -315,26 +319,33 @@ class Validity:
         self._asking[session, initial.number] = initial
         self.found.add((session, initial.number))
 
-    def ask_more(self, session: int, initial: Initial) -> None:
-        """Request the next page from each connection point whose previous page has been consumed."""
-        if self._silent:
-            return
-        for slot, part in initial.due():
+    def ask_more(self, session: int, initial: Initial) -> bool:
+        """Request the next page from each connection point whose previous page has been consumed.
+
+        Return whether this connection point's own page is ready, which it is if the round's scan budget allowed.
+        """
+        is_ready = False
+        for slot, part in () if self._silent else initial.due():
+            search = None
+            if slot == self._slot:
+                search = _search(slot, initial.normal_form, part.after)
+                if self._direct_looks > 0:
+                    self._direct_looks -= search.step(self.store, self.now_ms, max(DIRECT_LOOKS // search.cost, 1))
+                if search.ended:
+                    self._take_page(initial, slot, search.found, search.after, True, self.replacing.floor)
+                    is_ready = True
+                    continue
             part.query = self._new_number()
             self._queries[part.query] = ((session, initial.number), initial, slot)
-            self._ask(initial, slot, part)
+            if search is None:
+                self._unsent.setdefault(slot, []).append(FindValid(part.query, part.after, initial.normal_form))
+            else:
+                self._pieces[slot, part.query] = search
+        return is_ready
 
     def _new_number(self) -> int:
         self._next_query += 1
         return self._next_query
-
-    def _ask(self, initial: Initial, slot: int, part: PartialAnswer) -> None:
-        assert part.query is not None, "nothing to ask"
-        question = FindValid(part.query, part.after, initial.normal_form)
-        if slot == self._slot:
-            self._find(slot, question)
-        else:
-            self._unsent.setdefault(slot, []).append(question)
 
     def forget(self, session: int, initial: Initial) -> None:
         """Stop the search for a subscription that has received all results or has been closed."""
@@ -472,8 +483,8 @@ class Validity:
     def received(self, sender: int, content: AboutValid, *, leaving: bool) -> None:
         """Handle a peer's request or reply. If `leaving` is set, refuse handovers."""
         match content:
-            case FindValid():
-                self._find(sender, content)
+            case FindValid(query, after, normal_form):
+                self._pieces[sender, query] = _search(sender, normal_form, after)
             case FoundValid():
                 self._found(content)
             case ValidSearches(messages):
@@ -510,24 +521,19 @@ class Validity:
         answer = TakenValid(question.query, not leaving)
         self.replacing.when(claim, partial(self._send_when_written, sender, answer))
 
-    def _find(self, sender: int, question: FindValid) -> None:
-        try:
-            form = decode_normal(question.normal_form)
-        except CodecError as error:
-            raise AssertionError(f"connection point {sender} asks with {error}") from error
-        self._pieces[sender, question.query] = ValidSearch(
-            form, question.after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS,
-            cost=1 + len(question.normal_form) // LOOKS_BYTES,
-        )  # fmt: skip
-
     def _found(self, answer: FoundValid) -> None:
         asked = self._queries.pop(answer.query, None)
-        if asked is None:
-            return
-        asker, initial, slot = asked
-        initial.found(slot, answer.publications, answer.upto, ended=answer.ended)
-        self._floors[slot] = max(self._floors.get(slot, 0), answer.floor)
-        self.found.add(asker)
+        if asked is not None:
+            asker, initial, slot = asked
+            self._take_page(initial, slot, answer.publications, answer.upto, answer.ended, answer.floor)
+            self.found.add(asker)
+
+    def _take_page(
+        self, initial: Initial, slot: int, found: list[ValidPublication], upto: Key | None, ended: bool, floor: int
+    ) -> None:
+        initial.found(slot, found, upto, ended=ended)
+        if floor > self._floors.get(slot, 0):
+            self._floors[slot] = floor
 
     # Periodic work ------------------------------------------------------------------------------------------------
 
@@ -543,7 +549,7 @@ class Validity:
             self._pieces |= self._held_up
             self._held_up = {}
         self.store.build_index(LOOKS * INDEXED_PER_LOOK)
-        left = LOOKS
+        left = self._direct_looks = LOOKS
         while self._pieces and left > 0:
             key = next(iter(self._pieces))
             piece = self._pieces.pop(key)
@@ -574,3 +580,12 @@ class Validity:
         if handover is not None and handover.retry_ms is not None and now_ms >= handover.retry_ms:
             handover.retry_ms = None
             self._hand_over()
+
+
+def _search(asker: int, normal_form: bytes, after: Key | None) -> ValidSearch:
+    try:
+        form = decode_normal(normal_form)
+    except CodecError as error:
+        raise AssertionError(f"connection point {asker} asks with {error}") from error
+    cost = 1 + len(normal_form) // LOOKS_BYTES
+    return ValidSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
