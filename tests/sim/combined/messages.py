@@ -71,8 +71,10 @@ def mqtt_message(rng, number, login, topic, version):
         "lenient": f'{{{members}, "t": NaN, {false}}}',
     }
     form = rng.choice([*forms, *["object"] * 6])
-    if form in ("text", "bytes", "lenient"):
+    if form in ("text", "bytes"):
         values = {}
+    elif form == "lenient":
+        values |= {name: OTHER}  # only the NaN is skipped, and the last duplicate wins
     elif form == "list":
         values.pop(name, None)
     elif form == "twice":
