@@ -8,32 +8,41 @@ Every rule processes the same readings, whose timestamps are 1 ms apart. The res
 `durable_us` is the CPU time in a durable session, which syncs the changed state to disk every `--commit` matches.
 `commit_ms` is the wall-clock time of a commit, and `durable_bytes` is the amount written per match. The baseline
 `plain` is a durable subscription without a rule, which writes every reading to its queue.
+
+With `--growth 10000,100000`, each of a few rules instead processes three readings per key for each number of keys:
+`_us` is the CPU time per reading and `_bytes` the memory per key (by `tracemalloc`), both without limits. `_limited_mb`
+is the peak memory under the default `folding.client_bytes`. `top_ratio` compares `top 1000` with `top 10`.
 """
 
 from __future__ import annotations
 
 import argparse
+import gc
 import random
 import statistics
 import tempfile
 import time
+import timeit
 import tracemalloc
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from actors.storage.session_store import DeadLetters, SessionStore
 from bench.common.environment import environment
 from bench.common.printing import show
+from cluster.config import FoldingSettings
 from cluster.connection_point.durable import StoredNotification
 from cluster.connection_point.journal import Append, SaveFold
 from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecorder
-from cluster.folding.rows import Arrival, FoldLimits
+from cluster.folding.rows import Arrival, FoldBudget, FoldLimits
 
 RULES = {
     "when": "when no2 > 95 per station",
@@ -51,6 +60,15 @@ RULES = {
     "ordered": "when no2 > 95 per station ordered",
     "cell": "at_most 1 within 10s per cell(lat, lon, 1000)",
 }
+GROWING = {
+    "window": "when mean(no2, 24h) > 50 or max(no2, 24h) > 200 per station",
+    "silent": "silent 1h per station",
+    "ordered": "show mean(no2) every 1h per station ordered at time late 1d",
+    "every_latest": "every 1d latest station",
+    "top_latest": "top 10 by no2 desc within 1h latest station",
+    "top_10": "top 10 by no2 desc within 1h distinct station",
+    "top_1000": "top 1000 by no2 desc within 1h distinct station",
+}
 GAP_US = 1000
 ROUND_US = 50_000
 """How often the rules' clock advances, in microseconds, as in a connection point."""
@@ -58,21 +76,23 @@ ROUND_US = 50_000
 Matches = list[tuple[Arrival, dict[str, Any]]]
 
 
-def readings(count: int, keys: int, seed: int) -> Matches:
+def readings(count: int, keys: int, seed: int, *, has_time: bool = False) -> Matches:
     rng = random.Random(seed)
     places = [(rng.uniform(40.3, 40.5), rng.uniform(-3.8, -3.6)) for _ in range(keys)]
     found = []
     for number in range(count):
         latitude, longitude = places[number % keys]
         attributes = {"station": f"S{number % keys}", "no2": rng.uniform(0, 100), "lat": latitude, "lon": longitude}
+        if has_time:
+            attributes["time"] = number * GAP_US / 1e6
         payload = msgspec.msgpack.encode(attributes)
         found.append((Arrival(f"p{number % 7}", 1, number, number * GAP_US, payload), attributes))
     return found
 
 
-def fold_all(rule: str, stream: Matches) -> Fold:
+def fold_all(rule: str, stream: Iterable[tuple[Arrival, dict[str, Any]]], budget: FoldBudget | None = None) -> Fold:
     """Feed all readings to a new rule evaluator (fold), keeping its event-time clock two seconds behind them."""
-    fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6))
+    fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6), budget)
     take, tick = fold.take, ROUND_US
     for arrival, attributes in stream:
         now_us = arrival.time_us
@@ -90,6 +110,41 @@ def bytes_per_key(rule: str, stream: Matches) -> int:
     size = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
     return round(size / len(fold.rows)) if fold.rows else 0
+
+
+def traced(rule: str, stream: Matches, budget: FoldBudget | None = None) -> tuple[int, int]:
+    """Return the bytes that a rule holds at the end and at its peak, including the readings that it stores."""
+    tracemalloc.start()
+    copies = ((replace(one, payload=bytes(memoryview(one.payload))), attributes) for one, attributes in stream)
+    fold = fold_all(rule, copies, budget)
+    sizes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    fold.close()
+    return sizes
+
+
+def growth(keys: int, seed: int, repeats: int, names: list[str]) -> dict[str, object]:
+    """Measure the named rules of GROWING with a number of keys."""
+    stream, limit = readings(3 * keys, keys, seed, has_time=True), FoldingSettings().client_bytes
+    gc.collect()
+    gc.freeze()  # so that garbage collections scan only the rule's state, and not the prepared readings
+    results: dict[str, object] = {}
+    seconds = {}
+    for name in names:
+        rule = GROWING[name]
+        seconds[name] = min(timeit.repeat(partial(fold_all, rule, stream), gc.enable, time.process_time, repeats, 1))
+        budget = FoldBudget(10**6, limit)
+        peak = traced(rule, stream, budget)[1]
+        assert budget.size == 0, "closing a rule releases its budget"
+        results |= {
+            f"{keys}_{name}_us": round(seconds[name] / len(stream) * 1e6, 2),
+            f"{keys}_{name}_bytes": round(traced(rule, stream)[0] / keys),
+            f"{keys}_{name}_limited_mb": round(peak / 2**20, 1),
+        }
+    gc.unfreeze()
+    if {"top_10", "top_1000"} <= seconds.keys():
+        results[f"{keys}_top_ratio"] = round(seconds["top_1000"] / seconds["top_10"], 2)
+    return results
 
 
 def fold_commits(rule: str, stream: Matches, count: int) -> Iterator[SaveFold]:
@@ -140,11 +195,18 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("--commit", type=int, default=50, help="matches in one commit of a durable session")
     parser.add_argument("--directory", help="directory for the session store (default: a temporary one)")
+    parser.add_argument("--growth", metavar="KEYS,...", help="measure growth at these numbers of keys instead")
+    parser.add_argument("--rules", nargs="+", choices=GROWING, default=list(GROWING), help="the rules for --growth")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
-    stream = readings(options.matches, options.keys, options.seed)
     results: dict[str, object] = {}
+    if options.growth:
+        for keys in options.growth.split(","):
+            results |= growth(int(keys), options.seed, options.repeats, options.rules)
+        show({**results, **environment()}, as_json=options.json)
+        return 0
+    stream = readings(options.matches, options.keys, options.seed)
     decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
     begin = time.process_time()
     for arrival, _ in stream:

@@ -251,6 +251,14 @@ class Admin:
         """Remove a condition with its state and retained results. Raises KittiwakeError if it does not exist."""
         await self._change_condition({"action": "remove", "name": name})
 
+    async def retire(self, device: Mapping[str, bool | int | float | str], *, condition: str = "") -> int:
+        """Delete a device's state in all rules, or in one condition. Return the number of rules that had such state."""
+        arguments: Document = {"action": "retire", "name": condition, "device": dict(device)}
+        while (answer := await self._request("conditions", arguments))["rules"] is None:
+            arguments["retirement"] = answer["retirement"]
+            await asyncio.sleep(POLL_S)
+        return int(answer["rules"])
+
     async def _change_condition(self, arguments: Document) -> Document | None:
         """Request a change to a condition, wait until it has taken effect, and return the condition if it exists."""
         answer = await self._request("conditions", arguments)

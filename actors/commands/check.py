@@ -15,6 +15,7 @@ from actors.commands.options import plural
 from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import show_troubles
 from cluster.errors import FilterError, RejectedError
+from cluster.folding.hints import never_true
 from cluster.folding.needs import fit_with_rule
 from cluster.folding.subscription import read_subscription
 from cluster.language import Filter
@@ -77,6 +78,8 @@ def check(
     click.echo(f"cost:    {parsed.cost}")
     if rule is not None:
         click.echo(f"rule:    {rule.text}")
+        if hint := never_true(rule):
+            click.echo(f"warning: {hint}", err=True)
     if against is None:
         return
     readings = open_readings(against, format, table)

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+import msgspec
 
 from actors.commands.choosing import chosen_config
 from actors.commands.filter_argument import expand_area_files
@@ -108,6 +109,37 @@ def remove(name: str, config_path: str | None) -> None:
     """
     _ask(config_path, lambda admin: admin.undefine(name))
     click.echo(f"{name} is removed")
+
+
+@condition.command(short_help="Delete a device's state in all rules.")
+@click.argument("device", nargs=-1, required=True, metavar="NAME=VALUE...")
+@click.option("--only", "name", default="", metavar="CONDITION", help="Retire the device only in this condition.")
+@cluster_option
+def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
+    """Delete the state of the device with these attribute values, so that it is no longer silent, alarming or ranked.
+
+    The command affects conditions, shared rules and the rules of all clients. VALUE is a number, true, false or text;
+    write id='"17"' for text that looks like a number. Exit code 1 if no rule has state for the device.
+
+    \b
+    kittiwake condition retire truck=T1
+    kittiwake condition retire customer=acme truck=T1 --only warm
+    """
+    values = dict(map(_attribute, device))
+    rules = _ask(config_path, lambda admin: admin.retire(values, condition=name))
+    if not rules:
+        raise KittiwakeError(f"no rule has state for {json.dumps(values, ensure_ascii=False)}")
+    click.echo(f"retired in {rules} rule{'s' * (rules != 1)}")
+
+
+def _attribute(argument: str) -> tuple[str, bool | int | float | str]:
+    name, equals, text = argument.partition("=")
+    if not (name and equals):
+        raise click.BadParameter(f"{argument!r} is not NAME=VALUE, such as truck=T1")
+    try:
+        return name, msgspec.json.decode(text, type=bool | int | float | str)
+    except msgspec.DecodeError:
+        return name, text
 
 
 def _cell(value: object) -> str:

@@ -290,6 +290,10 @@ class BlockingClient:
         """Remove a condition (a named rule that the cluster runs); see `Client.undefine`."""
         self._thread.run(self._client.undefine(name))
 
+    def retire(self, device: Mapping[str, Value] | None = None, /, *, condition: str = "", **named: Value) -> int:
+        """Delete a device's state in all rules, or in one condition; see `Client.retire`."""
+        return self._thread.run(self._client.retire(device, condition=condition, **named))
+
     def conditions(self) -> list[DefinedCondition]:
         """List the cluster's named rules (conditions) and the rules that subscribers share; see `Client.conditions`."""
         return self._thread.run(self._client.conditions())
@@ -468,6 +472,10 @@ class BlockingSubscription(BlockingStream[Subscription]):
         while self._taken and self._taken[0].initial:
             valid.append(self._taken.popleft())
         return valid
+
+    def retire(self, device: Mapping[str, Value] | None = None, /, **named: Value) -> bool:
+        """Delete a device's state in this subscription's rule; see `Subscription.retire`."""
+        return self._thread.run(self._stream.retire(device, **named))
 
     def current(self) -> None:
         """Ask the subscription's rule to resend its state, such as active alarms; see `Subscription.current`."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from cluster.client.channel import Channel
 from cluster.client.filters import filter_text
@@ -13,6 +13,7 @@ from cluster.wire.frames import Define, DefinedCondition
 if TYPE_CHECKING:
     from typing import Unpack
 
+    from cluster.client.core.attributes import Value
     from cluster.folding.keywords import AnyRuleKeywords
     from cluster.language.filter import FilterLike
 
@@ -73,6 +74,25 @@ class DefiningClient:
         """
         return await self._ask_conditions(Define(0, "list"))
 
+    async def retire(self, device: Mapping[str, Value] | None = None, /, *, condition: str = "", **named: Value) -> int:
+        """Delete a device's state in all rules of the cluster, so that it is no longer silent, alarming or ranked.
+
+        Each affected rule emits "retired". A later reading of the device creates new state.
+
+        Args:
+            device: The device's attribute values, under the names in `per`, `distinct`, `latest` or `how_many`.
+            condition: Retire the device only in this condition. Without it, the user's role needs `define: all`.
+            **named: More attribute values, as keywords: `retire(truck="T1")`.
+
+        Returns:
+            The number of rules that had state for the device.
+
+        Raises:
+            RefusedError: The user lacks permission, or the condition does not exist.
+            ConnectionLostError: The client has ended.
+        """
+        return await retire_device(self._channel, {**(device or {}), **named}, condition=condition)
+
     async def _ask_conditions(self, frame: Define) -> list[DefinedCondition]:
         from cluster.conditions.definition import check_request
 
@@ -83,3 +103,18 @@ class DefiningClient:
             raise RefusedError("this cluster is too old for defined conditions", code="unknown")
         request = await self._channel.call(self._channel.protocol.requests.define(frame))
         return request.conditions
+
+
+async def retire_device(
+    channel: Channel, device: dict[str, Any], *, condition: str = "", number: int | None = None
+) -> int:
+    """Retire a device in a subscription's rule, in a condition or everywhere. Return the number of affected rules."""
+    from cluster.conditions.definition import check_request
+
+    channel.check_open()
+    frame = Define(0, "retire", condition, device=device, number=number)
+    check_request(frame)
+    welcome = channel.protocol.welcome
+    if welcome is not None and not welcome.retires:
+        raise RefusedError("this cluster is too old to retire devices", code="unknown")
+    return (await channel.call(channel.protocol.requests.define(frame))).retired

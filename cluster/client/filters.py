@@ -23,6 +23,7 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
     Raises:
         FilterError: A filter in another form, or the rule, is malformed.
     """
+    rule = {name: value for name, value in (rule or {}).items() if name != "lifetime" or value is not None}
     if isinstance(filter, str) and not rule:
         return filter
     # Imported lazily, so that applications with only text filters never load the parser.
@@ -41,10 +42,40 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
     if rule:
         from cluster.folding.keywords import query_of
 
+        if written and rule.keys() == {"lifetime"}:
+            return f"{text} {THEN} {written} {query_of(**rule).text}"
         if written:
             raise FilterError(f"the filter has a rule behind 'then' already, so {', '.join(rule)} cannot be given too")
         written = query_of(**rule).text
     return f"{text} {THEN} {written}" if written else text
+
+
+def has_rule(text: str) -> bool:
+    """Return whether a subscription has a rule. A lifetime alone is not a rule."""
+    rule = split_rule(text)[1]
+    return bool(rule) and not rule.lower().startswith("lifetime")
+
+
+def lifetime_s(text: str) -> float | None:
+    """Return the lifetime of a subscription that the broker has accepted, in seconds, or None if it has none."""
+    if "lifetime" not in text.lower():
+        return None
+    from cluster.folding.subscription import read_lifetime
+
+    try:
+        length_us, _ = read_lifetime(text)
+    except FilterError:  # the broker knows a newer syntax
+        return None
+    return None if length_us is None else length_us / 1e6
+
+
+def without_start(text: str) -> str:
+    """Remove the start of the lifetime, which the broker adds to the text of a durable subscription."""
+    if lifetime_s(text) is None:
+        return text
+    from cluster.folding.subscription import with_start
+
+    return with_start(text, None)
 
 
 def has_shared_rule(text: str) -> bool:

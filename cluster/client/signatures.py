@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, Unpack, overload
 
 if TYPE_CHECKING:
     from cluster.client.streams import Initial, Policy
+    from cluster.duration import Duration
     from cluster.folding import keywords
     from cluster.language.filter import FilterLike
 
@@ -21,7 +22,12 @@ class SubscribeMethod(Protocol[Result_co]):
 
     @overload
     def __call__(
-        self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none"
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        lifetime: Duration | None = None,
     ) -> Result_co: ...
     @overload
     def __call__(

@@ -18,14 +18,19 @@ from cluster.client.channel import Channel, copy_error
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
-from cluster.client.filters import THEN, filter_text, has_names, split_rule
+from cluster.client.definer import retire_device
+from cluster.client.filters import THEN, filter_text, has_names, has_rule, lifetime_s, split_rule
 from cluster.errors import KittiwakeError, RefusedError
 
 if TYPE_CHECKING:
     from typing import Self
 
+    from cluster.client.core.attributes import Value
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
+
+LIFETIME_CHECK_S = 0.5
+"""How often a subscription whose lifetime is over checks whether a lost connection has kept it from ending."""
 
 Initial = Literal["none", "valid"]
 """Whether a new subscription first receives the retained ("valid") publications that match it."""
@@ -232,6 +237,7 @@ class _Subscribed(Stream):
         """The number of pending unsubscribe requests."""
         self._gone: asyncio.Future[None] | None = None
         """Resolved when the broker has closed all the subscriptions; None before `close`."""
+        self._lifetime_handle: asyncio.TimerHandle | None = None
 
     @property
     def policy(self) -> Policy:
@@ -268,12 +274,38 @@ class _Subscribed(Stream):
 
     def _lose(self, error: KittiwakeError) -> None:
         """End the stream with this error after its queued notifications, and close its remaining subscriptions."""
-        self._finish(error)
+        self._finish("closed" if error.code == "expired" else error)
         self._delivery.detach(self._inbox)
         requests = self._channel.protocol.requests
         for number in self._numbers:
             if requests.closable(number):
                 requests.close(number)
+
+    def _watch_lifetime(self) -> None:
+        """Start a timer for the lifetime in an ordinary session, where a reconnect restarts the broker's timer."""
+        self._stop_watching()
+        lifetimes = [one for one in map(lifetime_s, self._filters) if one is not None]
+        protocol, loop = self._channel.protocol, asyncio.get_running_loop()
+        welcome = protocol.welcome
+
+        def check() -> None:
+            if protocol.state == "open" and protocol.welcome is welcome:
+                self._lifetime_handle = loop.call_later(LIFETIME_CHECK_S, check)
+            else:
+                self._streams.pop(self._inbox, None)
+                self._lose(RefusedError("the lifetime is over", code="expired"))
+                self._channel.flush_soon()
+
+        if lifetimes and self._delivery.positions is None and self._end is None:
+            self._lifetime_handle = loop.call_later(min(lifetimes), check)
+
+    def _stop_watching(self) -> None:
+        if self._lifetime_handle is not None:
+            self._lifetime_handle.cancel()
+
+    def _finish(self, end: KittiwakeError | Literal["closed"]) -> None:
+        self._stop_watching()
+        super()._finish(end)
 
     def _closed_one(self, request: Request) -> None:
         self._unanswered -= 1
@@ -321,7 +353,9 @@ class Subscription(_Subscribed):
 
         def settled(request: Request) -> None:
             if request.error is None and not request.lost:
-                self._filters[0] = request.filter
+                before, self._filters[0] = self._filters[0], request.filter
+                if lifetime_s(before) != lifetime_s(request.filter):
+                    self._watch_lifetime()
 
         if has_names(text):
             self._delivery.follow_context(self.id)
@@ -336,7 +370,7 @@ class Subscription(_Subscribed):
             RefusedError: The subscription is closed, has a rule, or belongs to a durable session.
             ConnectionLostError: The client has ended.
         """
-        if self._delivery.positions is not None or split_rule(self.filter)[1]:
+        if self._delivery.positions is not None or has_rule(self.filter):
             raise RefusedError("caught_up is not for durable sessions or subscriptions with a rule", code="unknown")
         valid: list[Notification] = []
         live: list[Notification] = []
@@ -371,6 +405,18 @@ class Subscription(_Subscribed):
         if self._end is not None or not requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
         await self._channel.call(requests.emit_state(self.id))
+
+    async def retire(self, device: Mapping[str, Value] | None = None, /, **named: Value) -> bool:
+        """Delete a device's state in this subscription's rule: `retire(truck="T1")`. See `Client.retire`.
+
+        Returns:
+            Whether the rule had state for the device.
+
+        Raises:
+            RefusedError: The subscription has no rule, or its rule is shared and the user's role lacks `define: all`.
+            ConnectionLostError: The client has ended.
+        """
+        return bool(await retire_device(self._channel, {**(device or {}), **named}, number=self.id))
 
     async def fit(self) -> Fit:
         """Check the filter against the attributes of recent publications; see `Client.fit`."""

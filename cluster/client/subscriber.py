@@ -14,7 +14,7 @@ from cluster.client.channel import Channel, copy_error
 from cluster.client.core.attributes import Value
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.requests import Request
-from cluster.client.filters import filter_text, has_names, has_shared_rule, split_rule
+from cluster.client.filters import filter_text, has_names, has_rule, has_shared_rule, without_start
 from cluster.client.notices import Notices
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
@@ -71,11 +71,11 @@ class SubscribingClient:
 
             when=     a condition begins or ends (until, lasting, ended_for, silent, per)
             silent=   readings stop or resume (expect, per)
-            top=      a reading ranks among the first in a period (by, within, distinct, per)
-            at_most=  the first readings of each period (within, per)
-            every=    the collected readings, once per period (latest, urgent)
+            top=      a reading ranks among the first in a period (by, within, distinct, latest, per)
+            at_most=  the first readings of each period (within, timezone, per)
+            every=    the collected readings, once per period (timezone, latest, urgent)
             only=     selected readings, such as those that changed (per)
-            show=     means, sums and counts (within, every, per)
+            show=     means, sums and counts (within, every, timezone, per)
 
         In a durable session, the rule's state survives disconnects and crashes. Otherwise a lost connection resets it,
         and a notification whose `what` is "restarted" follows.
@@ -88,7 +88,8 @@ class SubscribingClient:
                 publisher's order and with `Notification.initial` set. After a reconnect, those that the subscription
                 has not yet received are delivered.
             **rule: The rule's keywords. With `shared=True`, all subscribers to the same filter and rule share one state
-                and first receive its current results.
+                and first receive its current results. With `lifetime="10m"`, which needs no rule, the broker ends the
+                subscription after that time, and the iteration stops.
 
         Returns:
             The subscription, which is an asynchronous iterator over its notifications.
@@ -240,14 +241,14 @@ class SubscribingClient:
         self._streams[stream._inbox] = stream
         opened: list[Request] = []
         numbers: list[int] = []
-        left_behind = {(filter, kept): number for number, (filter, kept) in protocol.left_behind.items()}
+        left_behind = {(without_start(filter), kept): number for number, (filter, kept) in protocol.left_behind.items()}
         taken_up: list[int] = []
         try:
             for text in filters:
                 # Resume a rule even with initial="valid": reopening it would lose state that includes those
                 # publications.
-                takes_up = left_behind and (not valid or (split_rule(text)[1] and not has_shared_rule(text)))
-                known = left_behind.pop((text, policy), None) if takes_up else None
+                takes_up = left_behind and (not valid or (has_rule(text) and not has_shared_rule(text)))
+                known = left_behind.pop((without_start(text), policy), None) if takes_up else None
                 if known is not None:
                     unanswered -= 1
                     taken_up.append(known)
@@ -271,6 +272,7 @@ class SubscribingClient:
                     self._channel.raise_if_failed(request)
                 else:
                     raise _at_place(request.error, numbers.index(request.number))
+            stream._watch_lifetime()
             if self._closes_held:
                 self._schedule_held_check()
             if taken_up and stream._inbox.failure is not None:

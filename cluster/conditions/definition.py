@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from hashlib import sha256
 from typing import Final
@@ -11,9 +11,9 @@ from typing import Final
 import msgspec
 
 from cluster.errors import FilterError, FilterNotPermittedError, RefusedError
-from cluster.folding.keys import AttributeKey
+from cluster.folding.keys import MAX_KEY_PARTS, AttributeKey
 from cluster.folding.query_parser import parse_query
-from cluster.folding.subscription import read_subscription
+from cluster.folding.subscription import read_lifetime, read_subscription
 from cluster.language import FilterLimits, decode_normal, encode_normal
 from cluster.language.context import NEVER_TRUE, names_in
 from cluster.language.filter import read_filter
@@ -22,7 +22,18 @@ from cluster.language.normal import OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import text_of
 from cluster.language.text import tree_of_text
-from cluster.language.tree import And, Not, Or, Tree, all_of, any_of, comparison, member_of
+from cluster.language.tree import (
+    INTEGER_HIGHEST,
+    INTEGER_LOWEST,
+    And,
+    Not,
+    Or,
+    Tree,
+    all_of,
+    any_of,
+    comparison,
+    member_of,
+)
 from cluster.messages import Definition
 from cluster.wire.frames import Define
 from cluster.wire.results import (
@@ -50,7 +61,7 @@ def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimit
     """Parse and validate a named rule (condition) from `<filter> then <rule>`. Raises FilterError or RefusedError."""
     sources = tuple(sorted(set(of)))
     check_request(Define(0, "define", name, text, list(sources)))
-    definition = Definition(name, *_canonical(text, limits), sources)
+    definition = Definition(name, *_canonical(text, limits, keeps_lifetime=True), sources)
     check_subscription(definition, limits)
     return definition
 
@@ -62,7 +73,7 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
     same permission share state.
     """
     _check_text(text)
-    filter, rule = _canonical(text, limits)
+    filter, rule = _canonical(text, limits, keeps_lifetime=False)
     filter = _without_carried(filter)
     name = SHARED_PREFIX + digest(msgspec.msgpack.encode((filter, rule, receives)))
     definition = Definition(name, filter, rule, kind="shared", receives=receives)
@@ -104,10 +115,22 @@ def check_request(frame: Define) -> None:
     if len(frame.of) > MAX_SOURCES:
         reason = f"'of' names {len(frame.of)} conditions, the limit is {MAX_SOURCES}"
         raise RefusedError(reason, code="too_many", limit=MAX_SOURCES)
-    if frame.action != "list":
+    if frame.action == "retire":
+        check_device(frame.device)
+    if frame.action != "list" and (frame.name or frame.action != "retire"):
         for name in (frame.name, *frame.of):
             _check_name(name)
     _check_text(frame.filter)
+
+
+def check_device(device: Mapping[str, object]) -> None:
+    """Raise RefusedError unless these attribute values can identify a device to retire."""
+    are_values = all(type(name) is str and type(value) in (bool, int, float, str) for name, value in device.items())
+    if not (are_values and 1 <= len(device) <= MAX_KEY_PARTS and len(repr(device)) <= TEXT_BYTES):
+        reason = f"a device is named by 1 to {MAX_KEY_PARTS} attributes with their values, such as truck='T1'"
+        raise RefusedError(reason, code="name")
+    if any(type(value) is int and not INTEGER_LOWEST <= value <= INTEGER_HIGHEST for value in device.values()):
+        raise RefusedError("an integer that names a device must fit in 64 bits", code="name")
 
 
 def _check_text(text: str) -> None:
@@ -128,7 +151,7 @@ def _check_name(name: str) -> None:
         )
 
 
-def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
+def _canonical(text: str, limits: FilterLimits, *, keeps_lifetime: bool) -> tuple[str, str]:
     """Return the canonical texts of the filter and the rule, so that equivalent spellings compare equal."""
     written, rule = read_subscription(text, limits)
     filter = read_filter(written, limits)
@@ -138,6 +161,8 @@ def _canonical(text: str, limits: FilterLimits) -> tuple[str, str]:
         if len(shown.name.encode()) > limits.name_bytes:
             reason = f"the name {shown.name!r} in 'show' has more than {limits.name_bytes} bytes: name it with 'as'"
             raise FilterError(reason, limit=limits.name_bytes)
+    if keeps_lifetime:
+        rule = msgspec.structs.replace(rule, lifetime=read_lifetime(text)[0])
     _check_text(f"{filter.text} then {rule.text}")
     return filter.text, msgspec.structs.replace(rule, shared=False).text
 

@@ -404,16 +404,16 @@ class Durable(Settings, frozen=True):
 
 
 class FoldingSettings(Settings, frozen=True):
-    """Limits on the state of rules (the part of a subscription after `then`). At a key or byte limit, new keys are
-    ignored and the subscription is notified once. Results for existing keys stay exact.
+    """Limits on the state of rules (the part of a subscription after `then`). At a limit, the rule emits `full`,
+    and results for unaffected keys stay correct.
 
     keys: Maximum keys, such as stations, per subscription.
     client_keys: Maximum keys across all subscriptions of one client.
     client_bytes: Approximate memory limit for the rule state of one client.
     bytes: Memory limit for the rule state of one connection point.
-    parts: Maximum candidate readings in a `top`, or values in one window. Above it the subscription ends, because its
-    results would be wrong. `every` emits its buffered readings early instead.
-    forget_s: A key's state is deleted after this long without a reading.
+    parts: Maximum candidate readings in a `top`, values in an exact window, or values counted by `how_many`, per key.
+    A longer window is summarised. `every` without `latest` emits its buffered readings early.
+    forget_s: A key's state is deleted after this long without a reading, unless it can still affect results.
     grace_ms: Time-triggered results are delayed by this much, so that readings still in flight are included. null means
     2 seconds, or `timing.role_lost_ms` plus 0.5 seconds if that is longer.
     conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session.

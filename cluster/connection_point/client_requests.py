@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import TURN_US, Connection, Refusal, Session
+from cluster.connection_point.rules.conditions.requests import is_shared_subscription
 from cluster.connection_point.subscribing.subscription_intake import CHANGE_US
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
@@ -129,6 +130,8 @@ class ClientRequests:
                 parts.validity.unpublish(connection.number, request, session.client_id, instance, sequence)
             case frames.SetContext():
                 connection.allowance -= parts.contexts.set_context(session, frame)
+            case frames.Define(action="retire", number=int(number)) if not is_shared_subscription(session, number):
+                connection.allowance -= parts.folds.retire_for_client(session, frame, number)
             case frames.Define():
                 parts.condition_requests.define(connection, session, frame)
             case frames.CheckFit():

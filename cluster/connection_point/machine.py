@@ -265,6 +265,7 @@ class ConnectionPoint:
         parts.filter_work.tick(now_ms - former_ms if former_ms else 0)
         self._turns.unpark()
         parts.filter_checker.tick()
+        parts.subscription_intake.end_expired()
         parts.folds.tick()
         parts.fold_moves.tick()
         parts.condition_requests.tick()

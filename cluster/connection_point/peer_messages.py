@@ -56,6 +56,7 @@ from cluster.messages import (
     Relayed,
     Resume,
     Retire,
+    RetireDevice,
     SeenLately,
     Send,
     Serve,
@@ -133,6 +134,8 @@ class PeerMessages:
                 parts.login.began_elsewhere(client_id)
             case Definitions() | StartCondition():
                 self._conditions.instructed(message)
+            case RetireDevice():
+                parts.folds.retire_for_coordinator(message)
             case ConditionAnswer():
                 parts.condition_requests.answered(message)
             case Users():

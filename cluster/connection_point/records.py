@@ -18,6 +18,7 @@ from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.subscribing.filter_quota import HeldFilters
 from cluster.connection_point.valid.initial import Initial
+from cluster.folding.subscription import plain_filter
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
@@ -283,7 +284,9 @@ class Session:
 
     def spelling(self, number: int) -> str:
         """Return an open subscription's filter as the client wrote it, without its rule."""
-        return self.folds[number].filter if number in self.folds else self.subscription_texts[number].filter
+        if number in self.folds:
+            return self.folds[number].filter
+        return plain_filter(self.subscription_texts[number].filter)
 
     @property
     def folded_under(self) -> str | None:

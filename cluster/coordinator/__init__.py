@@ -29,6 +29,7 @@
     attributes         queries the matchers for recently published attributes
     queries            forwards `why`, `clients` and `usage` to the connection points
     definitions        the list of conditions and its access control
+    retirements        asks the connection points to delete a device's rule state
     conditions         distributes and starts conditions, and expires leases
     users              distributes the user list
     requests           dispatches operator requests

@@ -14,10 +14,11 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from cluster.conditions.definition import read_definition
+from cluster.conditions.definition import check_device, read_definition
 from cluster.config import Config
 from cluster.coordinator.definitions import DefinitionList
 from cluster.coordinator.records import State
+from cluster.coordinator.retirements import Retirements
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
@@ -32,6 +33,7 @@ from cluster.messages import (
     Send,
     StartCondition,
 )
+from cluster.messages.conditions import Device, DeviceRetired
 from cluster.wire.results import PUBLISHER_PREFIX
 
 START_AGAIN_MS = 500
@@ -40,10 +42,13 @@ START_AGAIN_MS = 500
 class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The arguments of the `conditions` operator request."""
 
-    action: Literal["define", "replace", "remove", "list"] = "list"
+    action: Literal["define", "replace", "remove", "list", "retire"] = "list"
     name: str = ""
     text: str = ""
     of: list[str] = []
+    device: Device = {}
+    retirement: int = 0
+    """With `retire`: the id of an earlier request whose result is wanted, or 0 for a new request."""
 
 
 class AwaitedChange(NamedTuple):
@@ -70,6 +75,7 @@ class ConditionKeeper:
         self._started_ms: dict[int, int] = {}
         """When a connection point was last asked to start each condition, keyed by the condition's generation."""
         self._renewed_ms: dict[str, int] = {}
+        self._retirements = Retirements()
 
     def start(self) -> None:
         """Load the conditions from the configuration."""
@@ -81,7 +87,9 @@ class ConditionKeeper:
         self._list.follow_users()
         self._distribute()
 
-    def take(self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce) -> None:
+    def take(
+        self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce | DeviceRetired
+    ) -> None:
         """Handle a connection point's request or report about conditions."""
         match message:
             case ConditionRequest():
@@ -91,6 +99,8 @@ class ConditionKeeper:
                     self._send(peer, ConditionAnswer(message.number, [], error.code, error.reason, error.limit))
             case ConditionReport():
                 self._list.reported(message)
+            case DeviceRetired():
+                self._retirements.replied(peer, message)
             case DefinitionsInForce(version):
                 self._shared.records[peer].conditions_version = version
         self._advance()
@@ -99,6 +109,9 @@ class ConditionKeeper:
         if request.action == "list":
             self._send(peer, ConditionAnswer(request.number, self._list.listed(request.definition)))
             return
+        if request.action == "retire":
+            self._retire(peer, request)
+            return
         self._renewed_ms.pop(request.definition.name, None)  # the next tick restarts the lease
         if request.action == "renew" and request.definition.kind != "shared":
             return
@@ -106,6 +119,26 @@ class ConditionKeeper:
         if request.number:
             incarnation, version = self._shared.records[peer].incarnation, self._shared.stored.conditions_version
             self._awaited.append(AwaitedChange(peer, incarnation, request, version, removed))
+
+    def _retire(self, peer: Peer, request: ConditionRequest) -> None:
+        self._list.check_retirement(request.definition)
+        incarnation = self._shared.records[peer].incarnation
+
+        def reply(rules: int) -> None:
+            record = self._shared.records.get(peer)
+            if record is not None and record.incarnation == incarnation:
+                self._send(peer, ConditionAnswer(request.number, [], retired=rules))
+
+        self._retirements.start(request.device, request.definition.name, self._shared.now_ms, reply)
+
+    def _retire_for_operator(self, command: ConditionsCommand) -> dict[str, Any]:
+        number = command.retirement
+        if not self._retirements.knows(number):
+            check_device(command.device)
+            self._list.check_retirement(Definition(command.name))
+            number = self._retirements.start(command.device, command.name, self._shared.now_ms)
+            self._advance()
+        return {"retirement": number, "rules": self._retirements.result(number)}
 
     def _change(self, action: str, definition: Definition) -> list[Definition]:
         """Apply a change to the list, and return the removed definitions. Raises RefusedError."""
@@ -117,6 +150,8 @@ class ConditionKeeper:
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve `Admin.conditions` without waiting for the change to apply. Raises KittiwakeError or DecodeError."""
         command = msgspec.json.decode(arguments or b"{}", type=ConditionsCommand)
+        if command.action == "retire":
+            return self._retire_for_operator(command)
         if command.action == "remove":
             if not self._change(command.action, Definition(command.name)):
                 raise RefusedError(f"there is no condition {command.name!r}", code="unknown")
@@ -158,6 +193,9 @@ class ConditionKeeper:
         self._distribute()
         if self._list.by_name and self._is_whole:
             self._start_unplaced()
+        if self._retirements.is_busy and self._is_whole:
+            messages = self._retirements.advance(self._connection_points(), self._shared.now_ms)
+            self._shared.out.extend(messages)
         if self._awaited:
             in_force = self._version_in_force()
             self._awaited = [one for one in self._awaited if one.version > in_force or not self._answered(one)]

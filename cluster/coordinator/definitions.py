@@ -13,6 +13,7 @@ from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState
 from cluster.users.document import UsersDocument, decode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
+from cluster.wire.results import EXPIRED, SHARED_PREFIX
 
 
 class DefinitionList:
@@ -62,6 +63,18 @@ class DefinitionList:
             raise RefusedError(reason, code="in_use")
         self.discard(asked.name)
         return [former]
+
+    def check_retirement(self, asked: Definition) -> None:
+        """Raise RefusedError unless the user may retire a device in the named condition, or in all rules."""
+        permission = self._asker(asked)
+        if not asked.name or asked.name.startswith(SHARED_PREFIX):
+            if permission.defines != "all":
+                reason = "permission: retiring a device in other users' rules needs a role with 'define: all'"
+                raise RefusedError(reason, code=NotPermittedError.code)
+        else:
+            permission.check_defines(asked.name)
+        if asked.name and asked.name not in self.by_name:
+            raise RefusedError(f"there is no condition {asked.name!r}", code="unknown")
 
     def listed(self, asked: Definition) -> list[Definition]:
         """Return the user's own conditions sorted by name, or all conditions if the user may change all."""
@@ -114,7 +127,10 @@ class DefinitionList:
         one = self.by_name.get(report.name)
         if one is None or one.generation != report.generation:
             return
-        if report.outcome == "failed":
+        is_needed = one.kind != "defined" or any(one.name in other.of for other in self.by_name.values())
+        if report.outcome == "failed" and report.reason == EXPIRED["reason"] and not is_needed:
+            self.discard(one.name)
+        elif report.outcome == "failed":
             self._begin(one, "failed", report.reason)
         elif report.outcome == "lost":
             self._begin(one)

@@ -59,6 +59,7 @@ from cluster.messages import (
     ConditionReport,
     ConditionRequest,
     DefinitionsInForce,
+    DeviceRetired,
     Died,
     Drain,
     DurableEnded,
@@ -223,7 +224,7 @@ class Coordinator:
                 self._logins.take(peer, message)
             case TakeoverBarrier():
                 self._logins.route(message)
-            case ConditionRequest() | ConditionReport() | DefinitionsInForce():
+            case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired():
                 self._conditions.take(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)

@@ -37,6 +37,8 @@ class TimeKeywords(TypedDict, total=False):
     """How late a reading may arrive, measured in the event time of the attribute that `at` names."""
     shared: bool
     """Share one state among all subscribers of this filter and rule. The state outlives their connections."""
+    lifetime: Duration
+    """End the subscription, or remove the condition, after this time. It can also be used without a rule."""
 
 
 class WhenKeywords(TimeKeywords, total=False):
@@ -170,6 +172,8 @@ def query_of(**keywords: Any) -> Query:
     # `silent` and `every` are both rules and options, so choose the first rule that accepts the others as options.
     rules = [rule for rule in RULES if rule in given]
     rule = next((one for one in rules if all(other == one or other in OPTIONS[one] for other in rules)), None)
+    if given.keys() == {"lifetime"}:
+        rule = "lifetime"
     if rule is None:
         if rules:
             raise FilterError(f"{' and '.join(map(repr, rules))} are rules of their own: a subscription has one")

@@ -5,9 +5,12 @@
     option = "per" key | "within" span | "until" condition | "lasting" time | "ended_for" time | "silent" time
            | "expect" "(" value { "," value } ")" | "expect" "box" "(" south "," west "," north "," east ")"
            | "distinct" name | "latest" name | "urgent" condition | "every" span | "timezone" string
-           | "ordered" | "at" name ["late" time] | "shared"
+           | "ordered" | "at" name ["late" time] | "shared" | "lifetime" time ["opened_us" number]
     span   = time | number ( "readings" | "months" | "years" )
     time   = number [ "ms" | "s" | "m" | "h" | "d" | "w" ]    the default unit is seconds
+
+`lifetime` belongs to the subscription, and may also stand alone after `then`. The broker adds `opened_us`, the start of
+the lifetime, when it stores a durable subscription.
 
 `query_parser.py` builds a Query from text, and `keywords.py` from Python keyword arguments.
 """
@@ -36,9 +39,10 @@ OPTIONS = {
     "every": ("timezone", "latest", "urgent"),
     "only": ("per",),
     "show": ("within", "every", "timezone", "per"),
+    "lifetime": (),
 }
 """The options of each rule, in the order in which canonical text lists them."""
-COMMON_OPTIONS = ("ordered", "at", "late", "shared")
+COMMON_OPTIONS = ("ordered", "at", "late", "shared", "lifetime")
 NEEDED = {"when": ("per",), "silent": ("per",), "top": ("by", "within"), "at_most": ("within",)}
 MAX_TOP = 1000
 MAX_AT_MOST = 1_000_000
@@ -77,7 +81,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     rule: str
-    """The rule type, one of RULES. The field with that name holds the rule's main argument."""
+    """The rule type, one of RULES, or "lifetime" if there is no rule. The field with that name holds its argument."""
     when: ConditionNode | None = None
     until: ConditionNode | None = None
     lasting: int | None = None
@@ -101,12 +105,14 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
     at: str | None = None
     late: int | None = None
     shared: bool = False
+    lifetime: int | None = None
+    opened_us: int | None = None
 
     @property
     def text(self) -> str:
         """The rule's canonical text, without the leading `then`."""
-        words = [_option_text(self, name) for name in (self.rule, *OPTIONS[self.rule], *COMMON_OPTIONS)]
-        return " ".join(filter(None, words))
+        names = dict.fromkeys((self.rule, *OPTIONS[self.rule], *COMMON_OPTIONS))
+        return " ".join(filter(None, (_option_text(self, name) for name in names)))
 
     def __str__(self) -> str:
         return self.text
@@ -128,7 +134,9 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
 def checked(query: Query) -> Query:
     """Validate the combination of options and return the query. Raises FilterError."""
     rule = query.rule
-    allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending")
+    if rule == "lifetime" and query != Query(rule=rule, lifetime=query.lifetime, opened_us=query.opened_us):
+        raise FilterError(f"only 'lifetime' can be used without a rule: one of {', '.join(RULES)}")
+    allowed = (rule, *OPTIONS[rule], *COMMON_OPTIONS, "descending", "opened_us")
     for name in query.__struct_fields__[1:]:
         if getattr(query, name) not in (None, False) and name not in allowed:
             takes = ", ".join(OPTIONS[rule])

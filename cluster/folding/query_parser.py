@@ -22,11 +22,12 @@ from cluster.folding.query import (
     shown_name,
 )
 from cluster.folding.spans import zone_named
+from cluster.folding.windows import NEVER
 from cluster.language import tree
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 
 OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {*COMMON_OPTIONS})
-TIMES = ("lasting", "ended_for", "silent", "every", "within", "late")
+TIMES = ("lasting", "ended_for", "silent", "every", "within", "late", "lifetime")
 SPANS = ("every", "within")
 """The options among TIMES that also accept a number of readings or months."""
 CONDITIONS = ("when", "until", "urgent", "only")
@@ -41,13 +42,20 @@ def parse_query(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Query:
         FilterError: The rule is invalid. The error has the character offset and any exceeded limit.
     """
     parser = ExpressionParser(text, limits)
-    rule = next((word for word in RULES if parser.accept_word(word)), None)
+    rule = next((word for word in (*RULES, "lifetime") if parser.accept_word(word)), None)
     if rule is None:
         raise parser.error(f"expected one of {', '.join(RULES)}", found=True)
     fields: dict[str, Any] = {"rule": rule}
     parse_option(parser, rule, fields)
     while not parser.ended:
         position = parser.position
+        if "lifetime" in fields and "opened_us" not in fields and parser.accept_word("opened_us"):
+            fields["opened_us"] = _count(parser, "opened_us", NEVER)
+            continue
+        if rule == "lifetime":
+            raise parser.error(
+                "expected the end; to combine 'lifetime' with a rule, write it after the rule", found=True
+            )
         option = next((word for word in OPTION_WORDS if parser.accept_word(word)), None)
         if option is None:
             raise parser.error(f"expected an option of {rule!r} ({', '.join(OPTIONS[rule])}) or the end", found=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -10,18 +11,52 @@ from cluster.errors import FilterError
 from cluster.folding.query import Query
 from cluster.folding.query_parser import parse_query
 from cluster.language.filter import json_bytes_max
-from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
+from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, FilterLimits
 from cluster.language.text import THEN, filter_and_rule
+
+_START = re.compile(r" opened_us [0-9]+$")
 
 
 def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[str, Query | None]:
-    """Return a subscription's filter text and its parsed rule, or None if it has no rule.
+    """Return a subscription's filter text and its parsed rule, or None if it has no rule. The rule has no lifetime.
 
     In the JSON form, the rule is the string under the key `then`. A filter without a rule may be returned unvalidated.
 
     Raises:
         FilterError: The subscription is invalid. The position is an offset into the whole text.
     """
+    filter, rule = _read(text, limits)
+    if rule is None or rule.lifetime is None:
+        return filter, rule
+    return filter, None if rule.rule == "lifetime" else msgspec.structs.replace(rule, lifetime=None, opened_us=None)
+
+
+def read_lifetime(text: str) -> tuple[int | None, int | None]:
+    """Return a valid subscription's lifetime, and its start if the text has one, in microseconds."""
+    rule = _read(text, WIDEST_LIMITS)[1] if _may_have_lifetime(text) else None
+    return (None, None) if rule is None else (rule.lifetime, rule.opened_us)
+
+
+def with_start(text: str, start_us: int | None) -> str:
+    """Return a subscription's text with the start of its lifetime, or without one if `start_us` is None."""
+    start = "" if start_us is None else f" opened_us {start_us}"
+    if not text.startswith("{"):
+        return _START.sub("", text) + start
+    document = msgspec.json.decode(text)
+    return msgspec.json.encode(document | {THEN: _START.sub("", document[THEN]) + start}).decode()
+
+
+def plain_filter(text: str) -> str:
+    """Return the filter of a valid subscription that has only a lifetime after `then`, and any other text unchanged."""
+    filter, rule = read_subscription(text, WIDEST_LIMITS) if _may_have_lifetime(text) else (text, None)
+    return filter if rule is None else text
+
+
+def _may_have_lifetime(text: str) -> bool:
+    return "lifetime" in text.lower() or (text.startswith("{") and "\\u" in text)
+
+
+def _read(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
     if THEN not in text.lower():
         return text, None  # fast path: most subscriptions have no rule
     if text.startswith("{"):

@@ -49,6 +49,8 @@ from cluster.messages.conditions import (
     Definition,
     Definitions,
     DefinitionsInForce,
+    DeviceRetired,
+    RetireDevice,
     StartCondition,
 )
 from cluster.messages.events import (
@@ -323,6 +325,7 @@ __all__ = [
     "DefinitionsInForce",
     "Deliver",
     "Delivered",
+    "DeviceRetired",
     "Died",
     "Disconnect",
     "DiskFull",
@@ -417,6 +420,7 @@ __all__ = [
     "Resume",
     "ResumeClient",
     "Retire",
+    "RetireDevice",
     "Run",
     "SealOutput",
     "SeenLately",

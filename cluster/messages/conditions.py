@@ -9,6 +9,8 @@ import msgspec
 from cluster.messages.base import Message
 
 ConditionKind = Literal["defined", "configured", "shared"]
+Device = dict[str, bool | int | float | str]
+"""The attribute values that identify a device, such as {"truck": "T1"}."""
 ConditionState = Literal["starting", "running", "paused", "failed"]
 
 
@@ -79,10 +81,12 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
 
     number: int
     """The request id, echoed in the reply. 0 requests no reply."""
-    action: Literal["define", "replace", "remove", "list", "renew"]
+    action: Literal["define", "replace", "remove", "list", "renew", "retire"]
     """`renew` keeps a rule shared by subscribers from expiring, and recreates it if the full definition is given."""
     definition: Definition
     """The condition to act on, with the requester's user and role. For `remove`, only its name is needed."""
+    device: Device = msgspec.field(default_factory=dict)
+    """For `retire`: the device whose state is deleted, in all rules if the definition has no name."""
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
@@ -95,8 +99,35 @@ class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):
     """Empty on success. Otherwise `code`, `reason` and `limit` are as in the Refused frame."""
     reason: str = ""
     limit: int | None = None
+    retired: int = 0
+    """The number of rules that had state for a retired device."""
+
+
+class RetireDevice(Message, frozen=True, array_like=True, tag=116, gc=False):
+    """Coordinator to connection point: delete a device's state in a condition, or in all rules if none is named."""
+
+    number: int
+    device: Device
+    condition: str
+
+
+class DeviceRetired(Message, frozen=True, array_like=True, tag=117, gc=False):
+    """Connection point to coordinator: the reply to RetireDevice, sent once the deletion is on disk."""
+
+    number: int
+    rules: int
+    """The number of rules that had state for the device."""
+    is_complete: bool
+    """False if some rule's state was unavailable, because its session is migrating."""
 
 
 ConditionMessage = (
-    Definitions | DefinitionsInForce | StartCondition | ConditionReport | ConditionRequest | ConditionAnswer
+    Definitions
+    | DefinitionsInForce
+    | StartCondition
+    | ConditionReport
+    | ConditionRequest
+    | ConditionAnswer
+    | RetireDevice
+    | DeviceRetired
 )

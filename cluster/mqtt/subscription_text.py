@@ -153,7 +153,7 @@ def _check_combination(topic_filter: str, group: str, rules: list[str]) -> None:
         raise FilterError("a shared subscription can't have a rule, as each member gets only some of the readings")
     if (rules or group) and topic_filter.startswith(SYSTEM_TOPICS):
         raise FilterError("a subscription to $SYS can't be shared or have a rule")
-    if rules and not has_exact_filter(topic_filter):
+    if rules and not rules[0].lower().startswith("lifetime") and not has_exact_filter(topic_filter):
         raise FilterError(
             f"a rule on {topic_filter} would also see other topics: write + for each level in place of #,"
             " or kittiwake/# for publications without a topic"

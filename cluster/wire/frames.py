@@ -303,11 +303,11 @@ class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
 
 
 class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
-    """Define, remove or list conditions (`cluster/conditions/`). Requires `Welcome.defines`."""
+    """Define, remove or list conditions (`cluster/conditions/`), or retire a device. Requires `Welcome.defines`."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
-    action: Literal["define", "replace", "remove", "list"]
+    action: Literal["define", "replace", "remove", "list", "retire"]
     """`define` is refused if the name already has a different definition, whereas `replace` overwrites it."""
     name: str = ""
     """The name of the condition to define, replace or remove."""
@@ -315,6 +315,12 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     """The condition's filter, followed by `then` and a rule, as in the Subscribe frame."""
     of: list[str] = []
     """The conditions whose results are the input, instead of readings."""
+    device: dict[str, bool | int | float | str] = {}
+    """For `retire`, which requires `Welcome.retires`: the attribute values of the device whose rule state is deleted.
+
+    The request applies to the subscription `number`, else to the condition `name`, else to all rules in the cluster.
+    """
+    number: int | None = None
 
 
 class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
@@ -408,6 +414,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether clients can define conditions (named rules that run in the broker) with the Define frame."""
     ends_in_ms: int | None = None
     """Time until the login token expires, or None if the login does not expire."""
+    retires: bool = False
+    """Whether the Define frame supports the action `retire`."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -663,6 +671,8 @@ class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
     """The id of the request that this frame answers."""
     conditions: list[DefinedCondition]
     """The conditions that were defined, removed or listed."""
+    retired: int = 0
+    """The number of rules that had state for a retired device."""
 
 
 class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):

@@ -29,6 +29,8 @@ that attribute with `take_content`, which ignores text that starts with PER_SEPA
 PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
 """The kinds of result that report the loss of a condition's state and contain no data from readings."""
+EXPIRED: Final = {"code": "expired", "reason": "the lifetime is over", "limit": None}
+"""The payload of the "ended" result of a subscription or condition whose `lifetime` is over."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
 
 _KEY_PARTS = tuple(f"key_{place}" for place in range(1, 17))

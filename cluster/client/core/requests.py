@@ -76,12 +76,13 @@ class Request:
         repeated: Whether the request has been sent before.
         fit: The reply to a CheckFit request.
         conditions: The reply to a Define request.
+        retired: The number of rules in which a Define request has retired a device.
     """
 
     __slots__ = (
         *("error", "filter", "fit", "id", "instance", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
         "repeated",
-        *("conditions", "define", "sequence", "settled", "values"),
+        *("conditions", "define", "retired", "sequence", "settled", "values"),
     )
 
     def __init__(
@@ -106,6 +107,7 @@ class Request:
         self.numbers = self.kept = b""
         self.define: Define | None = None
         self.conditions: list[DefinedCondition] = []
+        self.retired = 0
         self.fit: FitChecked | None = None
         self.error: KittiwakeError | None = None
         self.lost = self.repeated = False
@@ -320,7 +322,7 @@ class Requests:
             if isinstance(frame, FitChecked):
                 request.fit = frame
             elif isinstance(frame, Defined):
-                request.conditions = frame.conditions
+                request.conditions, request.retired = frame.conditions, frame.retired
             elif isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request

@@ -121,6 +121,7 @@ class Sessions:
                 context=session.context,
                 successor=None if session.rules.coming is None else session.key,
                 defines=True,
+                retires=True,
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
             ),
         )

@@ -66,6 +66,7 @@ class FoldResumption:
                 reason = f"this release cannot read the subscription: {error}"
                 folded.end({"code": "fold", "reason": reason, "limit": None})
             else:
+                self._folds.start_lifetime(session, number, held.filter)
                 if query is not None and not query.shared:
                     self._folds.begin(session, number, filter, query).awaits_state = durable.arriving is not None
         return list(session.folds.values())

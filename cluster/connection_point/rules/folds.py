@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from cluster.conditions.definition import check_device
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
@@ -31,6 +32,7 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_store import FoldStore
 from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.rules.lifetimes import Lifetime, Lifetimes
 from cluster.connection_point.rules.skip_notices import SkipNotices
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
@@ -43,11 +45,13 @@ from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, RuleResult
-from cluster.messages import ValidPublication
+from cluster.messages import COORDINATOR_PEER, Send, ValidPublication
+from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
-from cluster.wire.frames import Done, EmitState, Facts, Refused
+from cluster.wire.frames import Define, Defined, Done, EmitState, Facts, Refused
+from cluster.wire.results import EXPIRED, PUBLISHER_PREFIX
 
 NOTHING = Chunk([], b"", b"", b"", b"", b"", b"")
 CLOCKS_US = 1_000_000
@@ -61,6 +65,11 @@ ROW_US = 5
 NO_ATTRIBUTES = msgspec.msgpack.encode({})
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
+
+
+def _is_migrating(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule's state is on its way to or from another connection point."""
+    return folded.awaits_state or folded.session.is_frozen or folded.session.rules.are_stopped
 
 
 class Folds:
@@ -79,6 +88,7 @@ class Folds:
     ) -> None:
         self._journal = journal
         self.store = FoldStore(journal)
+        self.lifetimes = Lifetimes()
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
         self.away_since_us = 0
         """After a restart, when the outage began (microseconds since 1970); 0 once readings can arrive again."""
@@ -224,6 +234,7 @@ class Folds:
         for number in list(session.folds):
             self.close(session, number)
         self._budgets.pop(session.key, None)
+        self.lifetimes.forget(session)
 
     def check_permission(self, session: Session) -> None:
         """Restart the session's rules if the user's receive permission has changed since their state was built."""
@@ -250,6 +261,67 @@ class Folds:
             if folded.recorder is not None:
                 folded.recorder.drop_steps()
                 self.store.changed(folded)
+
+    # Lifetimes and retirement ----------------------------------------------------------------------------------------
+
+    def start_lifetime(self, session: Session, number: int, text: str) -> str:
+        """Apply the `lifetime` in a subscription's text, if any. Return the text that a durable session must store."""
+        return self.lifetimes.open(session, number, text, self._clock.time_us)
+
+    def expire(self) -> list[Lifetime]:
+        """Send "ended" to the subscriptions whose lifetime has just ended, after their last results. Return them."""
+        due = [] if self._membership.recovering else self.lifetimes.take_due(self._clock.time_us)
+        for one in due:
+            session, number = one.session, one.number
+            folded = session.folds.get(number)
+            if folded is not None and folded.fold is None:
+                continue
+            # A subscription without a rule gets one that has ended, which discards the matches that are in flight.
+            folded = folded or self.begin(session, number, session.spelling(number), None)
+            results, ended = [], RuleResult("ended", one.end_us, values=EXPIRED)
+            if folded.fold is not None:
+                results = folded.fold.advance(one.end_us)
+                ended.number = folded.fold.emitted + 1
+            folded.end(EXPIRED)
+            self.store.erase(folded)
+            self.store.changed(folded)
+            self._push(session, number, [*results, ended])
+        return due
+
+    def retire_for_client(self, session: Session, frame: Define, number: int) -> int:
+        """Retire a device in one of the client's own rules. Return the estimated CPU time in microseconds."""
+        folded = session.folds.get(number)
+        try:
+            check_device(frame.device)
+            if folded is None or folded.fold is None:
+                raise RefusedError(f"subscription {number} has no rule", code="no_rule")
+            if _is_migrating(folded):
+                raise RefusedError("the rule is moving to another connection point: try again", code="busy")
+        except RefusedError as error:
+            self._out.write(session, Refused(frame.request, error.code, error.reason, None, None))
+            return ROW_US
+        cost, connection = ROW_US * (1 + len(folded.fold.rows)), session.connection
+        reply = Defined(frame.request, [], int(self._retire(folded, frame.device)))
+        self._journal.then(lambda: self._out.write(session, reply) if session.connection == connection else None)
+        return cost
+
+    def retire_for_coordinator(self, request: RetireDevice) -> None:
+        """Retire a device in one condition or in all rules, and reply once the change is on disk."""
+        client_id = PUBLISHER_PREFIX + request.condition
+        affected = [one for one in self._running() if not request.condition or one.session.client_id == client_id]
+        rules = sum(self._retire(one, request.device) for one in affected if not _is_migrating(one))
+        reply = DeviceRetired(request.number, rules, not any(map(_is_migrating, affected)))
+        self._journal.then(lambda: self._out.append(Send(COORDINATOR_PEER, reply)))
+
+    def _retire(self, folded: FoldedSubscription[Session], device: Device) -> bool:
+        """Delete a device's state in a running rule, queue the results, and return whether the rule had such state."""
+        assert folded.fold is not None, "the rule is running"
+        results = folded.fold.retire(device, self._clock.time_us)
+        if results:
+            self.store.changed(folded)
+            self.schedule(folded)
+            self._push(folded.session, folded.number, results)
+        return bool(results)
 
     # Input -----------------------------------------------------------------------------------------------------------
 

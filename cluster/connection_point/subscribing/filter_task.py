@@ -123,7 +123,7 @@ class DefinitionTask(NamedTuple):
         try:
             check_request(frame)
             definition = Definition("" if frame.action == "list" else frame.name)
-            if frame.action != "list":
+            if frame.action not in ("list", "retire"):  # the coordinator authorises those
                 permission.check_defines(frame.name)
             if frame.action in ("define", "replace"):
                 limits = permission.filter_limits(limits)

@@ -32,8 +32,12 @@ from cluster.connection_point.subscribing.receive_permissions import ReceivePerm
 from cluster.connection_point.valid.initial import Initial
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError, FilterNotPermittedError, PolicyError, RefusedError
+from cluster.folding.hints import never_true
 from cluster.folding.query import Query
-from cluster.language import decode_normal
+from cluster.folding.subscription import read_lifetime, read_subscription
+from cluster.language import decode_normal, encode_normal
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import NOTHING
 from cluster.language.normalise import Work
 from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import Definition, subscription_id
@@ -58,6 +62,8 @@ class _AcceptedSubscription(NamedTuple):
     with_names: ContextFilter | None
     policy: Policy
     stored_policy: str
+    hint: str
+    """Why the rule can never emit what it is meant to, or ""."""
 
 
 class SubscriptionIntake:
@@ -134,6 +140,8 @@ class SubscriptionIntake:
             self._counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
         self._open(session, frame, accepted)
+        if accepted.hint:
+            self._changes.in_flight[session.subscriptions.held[frame.number].change].warning = accepted.hint
         if NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
             cost += self._warn_of_withheld_results(session, frame.number, accepted.normal_form)
         return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
@@ -194,20 +202,25 @@ class SubscriptionIntake:
             raise FilterError("a subscription that has had $names cannot become shared: open a new one")
         if parsed.rule is not None:
             self._folds.check(session, frame.number)
+        elif not session.knows_folds and read_lifetime(frame.filter)[0] is not None:
+            raise FilterError("this client is too old for subscriptions with a lifetime")
+        rule = parsed.rule if parsed.shared is None else read_subscription(frame.filter, WIDEST_LIMITS)[1]
+        hint = "" if rule is None else never_true(rule)
         with_names = self._contexts.read(session, frame.number, parsed)
         normal_form = parsed.normal_form if with_names is None else with_names.filed_form(session.permission, limits)
         if session.durable is not None and queue_policy not in DURABLE_POLICIES:
             raise PolicyError(
                 f"policy {frame.policy[:32]!r}, a durable session supports only {', '.join(DURABLE_POLICIES)}"
             )
-        return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, with_names, policy, stored_policy)
+        return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, with_names, policy, stored_policy, hint)
 
     def _open(self, session: Session, frame: frames.Subscribe, accepted: _AcceptedSubscription) -> None:
         """Open or update the subscription, and send it to the matchers."""
-        filter, rule, normal_form, with_names, policy, stored_policy = accepted
+        filter, rule, normal_form, with_names, policy, stored_policy, _ = accepted
         subscriptions = session.subscriptions
         valid = asks_for_valid = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
-        session.queue.save_subscription(frame.number, HeldSubscription(frame.filter, stored_policy, normal_form))
+        text = self._folds.start_lifetime(session, frame.number, frame.filter)
+        session.queue.save_subscription(frame.number, HeldSubscription(text, stored_policy, normal_form))
         if rule is not None or session.folds:
             self._folds.open(session, frame.number, rule, filter=filter, again=frame.again, valid=valid)
             if rule is not None and session.folds[frame.number].awaits_state:
@@ -238,6 +251,7 @@ class SubscriptionIntake:
             self._out.write(session, frames.Done(frame.request))
             return
         subscriptions.asked.pop(frame.number, None)
+        self._folds.lifetimes.close(session, frame.number)
         initial = subscriptions.serving.get(frame.number)
         if initial is not None:
             self._validity.forget(session.key & SESSION_MASK, initial)
@@ -248,6 +262,11 @@ class SubscriptionIntake:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
         del subscriptions.held[frame.number]  # last, because `Changes.create` reads the filter's size from this entry
+
+    def end_expired(self) -> None:
+        """Stop matching for the subscriptions whose lifetime has just ended."""
+        for one in self._folds.expire():
+            self._changes.renew(one.session, one.number, encode_normal(NOTHING))
 
     def _send_change(self, session: Session, request: int, number: int, normal_form: bytes | None) -> None:
         closed = number if normal_form is None else None

@@ -167,3 +167,17 @@ def test_skipped_readings_are_reported_where_no_reading_is_expected(version):
         assert await phone.message() == ("air/28", b'{"x": 1, "time": 7}')
 
     in_cluster(body)
+
+
+def test_a_subscription_with_a_lifetime_gets_plain_messages_until_it_ends():
+    async def body(_, one, other):
+        phone = await Device().connect(other, "phone")
+        prefix = "where/* then lifetime 1ms/"
+        await phone.subscribe(prefix + "air/#")
+        topic, payload = await phone.message()
+        assert (topic, json.loads(payload)["attributes"]["code"]) == (prefix + "air/ended", "expired")
+        await phone.subscribe("air/#?* then lifetime 1h")
+        await publish(one, b"raw")
+        assert await phone.message() == ("air/28", b"raw")
+
+    in_cluster(body)

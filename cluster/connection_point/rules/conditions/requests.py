@@ -89,7 +89,10 @@ class ConditionRequests:
             position = error.position if isinstance(error, FilterError) else None
             self._out.write(session, frames.Refused(frame.request, error.code, error.reason, position, error.limit))
         else:
-            self._ask(connection, frame.request, ConditionRequest(0, frame.action, _of(definition, session.permission)))
+            if frame.action == "retire" and frame.number is not None:
+                definition = Definition(shared_name(session.subscriptions.held[frame.number].normal_form))
+            request = ConditionRequest(0, frame.action, _of(definition, session.permission), frame.device)
+            self._ask(connection, frame.request, request)
         cost = MERGE_US * merges
         connection.allowance -= REQUEST_US + self._filter_parsing.allowance_cost(cost)
         self._filter_work.spend(connection, REQUEST_US + cost)
@@ -186,6 +189,11 @@ class ConditionRequests:
             del self._connections[asked.message.number]
 
 
+def is_shared_subscription(session: Session, number: int) -> bool:
+    held = session.subscriptions.held.get(number)
+    return held is not None and bool(shared_name(held.normal_form))
+
+
 def _of(definition: Definition, permission: Permission) -> Definition:
     return replace(definition, user=permission.user, role=permission.role)
 
@@ -199,4 +207,5 @@ def _frame(request: int, answer: ConditionAnswer) -> frames.Defined | frames.Ref
             frames.DefinedCondition(one.name, one.text, one.of, one.kind, one.user, one.state, one.reason)
             for one in answer.definitions
         ],
+        answer.retired,
     )

@@ -1,0 +1,81 @@
+"""Asks every connection point to delete a device's rule state, and collects their replies.
+
+A request is repeated until all connection points have confirmed it, which is safe because deleting state twice has no
+further effect. If a session is migrating, its state can move from a connection point that has not replied to one that
+has. The connection points report this as `is_complete=False`, and then all of them are asked again. Requests are not
+persisted: after a coordinator restart, a client's connection point sends its request again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from cluster.messages import Peer, Send
+from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
+
+ASK_AGAIN_MS = 500
+RESULTS_KEPT = 64
+"""How many finished requests are kept for operators, who poll for the result."""
+
+
+@dataclass(slots=True)
+class Retirement:
+    request: RetireDevice
+    done: Callable[[int], None] | None
+    """Called with the number of rules that had state for the device."""
+    confirmed: set[Peer] = field(default_factory=set)
+    rules: int = 0
+    asked_ms: int | None = None
+
+
+class Retirements:
+    def __init__(self) -> None:
+        self._pending: dict[int, Retirement] = {}
+        self._results: dict[int, int] = {}
+        self._last_number = 0
+
+    def start(self, device: Device, condition: str, now_ms: int, done: Callable[[int], None] | None = None) -> int:
+        """Begin to retire a device in one condition, or in all rules if `condition` is "". Return the request's id."""
+        # Ids follow the clock, so that a reply to an earlier coordinator does not match a new request.
+        number = self._last_number = max(self._last_number + 1, 1000 * now_ms)
+        self._pending[number] = Retirement(RetireDevice(number, device, condition), done)
+        return number
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._pending)
+
+    def knows(self, number: int) -> bool:
+        return number in self._pending or number in self._results
+
+    def result(self, number: int) -> int | None:
+        """Return the number of rules that had state for the device, or None while the request is in progress."""
+        return self._results.get(number)
+
+    def replied(self, peer: Peer, reply: DeviceRetired) -> None:
+        retirement = self._pending.get(reply.number)
+        if retirement is None:
+            return
+        retirement.rules += reply.rules
+        if reply.is_complete:
+            retirement.confirmed.add(peer)
+        else:
+            retirement.confirmed.clear()
+
+    def advance(self, connection_points: list[Peer], now_ms: int) -> list[Send]:
+        """Finish the requests that all connection points have confirmed, and return the messages for the others."""
+        out: list[Send] = []
+        for number, one in list(self._pending.items()):
+            missing = [peer for peer in connection_points if peer not in one.confirmed]
+            if not missing:
+                del self._pending[number]
+                self._results[number] = one.rules
+                if len(self._results) > RESULTS_KEPT:
+                    del self._results[next(iter(self._results))]
+                if one.done is not None:
+                    one.done(one.rules)
+            elif one.asked_ms is None or now_ms - one.asked_ms >= ASK_AGAIN_MS:
+                one.asked_ms = now_ms
+                out += [Send(peer, one.request) for peer in missing]
+        return out
