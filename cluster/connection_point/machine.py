@@ -325,6 +325,7 @@ class ConnectionPoint:
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
             "held_runs": len(parts.run_tokens.held),
             "changes_underway": len(parts.changes.in_flight),
+            **parts.payloads.losses.gauges(),
             **parts.validity.gauges(),
             **parts.folds.gauges(),
         }

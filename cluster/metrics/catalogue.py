@@ -155,6 +155,18 @@ PUBLICATIONS = (
         "outcome_rejected",
     ),
     _counter(
+        "payloads_unread",
+        CONNECTION_POINT,
+        "MQTT payloads that yielded no attributes. The console's Payloads screen shows samples.",
+        "payloads_unread",
+    ),
+    _counter(
+        "payload_values_skipped",
+        CONNECTION_POINT,
+        "Values in MQTT payloads that did not become attributes, because they were broken or beyond a limit.",
+        "payload_values_skipped",
+    ),
+    _counter(
         "publications_repeated",
         CONNECTION_POINT,
         "Accepted publications that were duplicates, retransmitted by a publisher after it reconnected.",

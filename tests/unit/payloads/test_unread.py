@@ -7,6 +7,8 @@ import msgpack
 import pytest
 import yaml
 
+from cluster.config import Config
+from cluster.connection_point.machine import ConnectionPoint
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.payloads.unread import TOPICS_KEPT
@@ -68,3 +70,10 @@ def test_only_the_latest_topics_are_kept():
     samples = reader.losses.samples()
     assert (reader.losses.unread, len(samples)) == (200, TOPICS_KEPT)
     assert [(one["topic"], one["count"]) for one in samples[:2]] == [("often", 100), ("t/99", 1)]
+
+
+def test_a_connection_point_exports_the_counts():
+    point = ConnectionPoint(0, 1, Config())
+    for payload in (b"\xff", b'{"a":1,"b":nan,"c":nan}'):
+        point.parts.payloads.for_client().attributes("t", payload)
+    assert point.gauges().items() >= {"payloads_unread": 1, "payload_values_skipped": 2}.items()
