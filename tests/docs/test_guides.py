@@ -65,7 +65,7 @@ async def test_the_readme_example_receives_its_reading():
 @conversation
 async def test_the_alarm_rules_and_context_variables_are_accepted():
     rules = re.findall(r"^kittiwake sub '(.+ then .+)'", page("how-to/write-alarms.md"), re.MULTILINE)
-    assert len(rules) == 5
+    assert len(rules) == len(set(rules)) >= 6
     async with LocalCluster() as cluster, cluster.connect() as client:
         for rule in rules:
             await client.subscribe(rule)
