@@ -42,6 +42,10 @@ class Comparison:
         before = list(self._pairs.items())
         actions = {self._publish: 10, self._subscribe: 6, self._unsubscribe: 1, self._connect: 2, self._leave: 3}
         actions[self._stop_acknowledging] = 0.5
+        if name in self._pairs and not self._pairs[name][0].acknowledges:
+            # Allowed: after a reconnect, Kittiwake does not resend the messages of an ended subscription. Resent
+            # retained messages could not be told from Mosquitto's copies for overlapping subscriptions.
+            del actions[self._subscribe], actions[self._unsubscribe]
         (action,) = self._rng.choices(list(actions), list(actions.values())) if name in self._pairs else [self._connect]
         request = action(name)
         for broker in self._brokers:
@@ -103,12 +107,14 @@ class Comparison:
             properties = Properties(subscription_identifier=rng.choice(((), (len(self._history),))))
         key, options = (name, request.topic_filter), (request.no_local, request.retain_as_published)
         if self._options.setdefault(key, options) != options:
-            del self._options[key]  # Allowed: Mosquitto 2.0.11 keeps these two options when a subscription is replaced.
-            return self._send(name, packets.UnsubscribePacket(9, (request.topic_filter,)))
+            # Allowed: Mosquitto 2.0.11 keeps these two options when a subscription is replaced.
+            return self._unsubscribe(name, request.topic_filter)
         return self._send(name, packets.SubscribePacket(8, (request,), properties))
 
-    def _unsubscribe(self, name):
-        filters = tuple(f"{self._prefix}/{one}" for one in self._rng.sample(FILTERS, 4))
+    def _unsubscribe(self, name, *filters):
+        filters = filters or tuple(f"{self._prefix}/{one}" for one in self._rng.sample(FILTERS, 4))
+        for one in filters:
+            self._options.pop((name, one), None)
         return self._send(name, packets.UnsubscribePacket(9, filters))
 
     def _stop_acknowledging(self, name):

@@ -16,7 +16,7 @@ REASONS = {
     r"proto ver 2.*: 20020001 came": "a protocol level below 3 is refused in the format of 3.1.1, not that of 5",
     r"v3.1 .*CONNECT 14 ok": "flags in the first byte of CONNECT are refused before the version is known",
     r"Dup flow\*3": "a repeated QoS 2 message gets PUBREC each time (4.3.3); Mosquitto disconnects at the third",
-    r"connection/state: 5003007b87": "nobody publishes below $SYS; Mosquitto lets its bridges do so",
+    r"test_flow_control2": "a client may exceed the Receive Maximum, because MQTT.js does",
     r"test_subscribe_failure.*AssertionError": "it wants a topic forbidden to a client without a login",
 }
 """Maps a regular expression for `NAME: FAILURE` to the known reason for that failure."""
