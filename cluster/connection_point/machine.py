@@ -179,9 +179,7 @@ class ConnectionPoint:
             if type(event) is Drained and (
                 parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
             ):
-                self._out.append(
-                    Again()
-                )  # the flush has freed credit, or queued requests or writes, after the round ended
+                self._out.append(Again())  # the flush has freed credit or queued work after the round ended
         parts.forwarder.send_changes()
         return self._out.take()
 
