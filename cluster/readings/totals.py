@@ -4,7 +4,7 @@ A row is a *candidate* if its first non-empty cell is such a label, and it has n
 category can be called "Total" too, so the label alone does not decide. A candidate is a summary if
 
     no reading follows it, and the same label has not occurred among the readings; or
-    its label stands in a column of numbers or dates, or is "Subtotal".
+    its label is in a column of numbers or dates, or is "Subtotal".
 
 Candidates are therefore held back until the next reading or the end of the file.
 """
@@ -100,6 +100,6 @@ class _Sorter:
             yield RowBatch([row], [line], is_summary=is_summary)
 
     def _is_out_of_place(self, row: list[str]) -> bool:
-        """Return whether the row's label stands in a column in which the latest reading has a number or a date."""
+        """Return whether the row's label is in a column in which the latest reading has a number or a date."""
         column = next(column for column, cell in enumerate(row) if cell.strip())
         return column < len(self._previous) and _AMOUNT.match(self._previous[column]) is not None
