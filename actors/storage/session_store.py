@@ -51,8 +51,8 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 
-FORMAT = 2
-"""The version of the session database's format. Version 1 files can still be opened."""
+FORMAT = 3
+"""The version of the session database's format. Files of all earlier versions can still be opened."""
 TOOK_KEPT = 200_000
 """Maximum number of publishers whose last sequence is kept. The least recent are deleted when the file is opened."""
 ROWS_PER_STATEMENT = 48
