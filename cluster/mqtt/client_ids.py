@@ -6,7 +6,7 @@ from hashlib import sha256
 from typing import Final
 
 CLIENT_ID_BYTES: Final = 128
-"""Maximum length of a client id inside the cluster, including the user's name."""
+"""Maximum length of a client id inside the cluster, including a user name of up to 64 bytes."""
 
 
 def shortened(client_id: str, limit: int = CLIENT_ID_BYTES) -> str:

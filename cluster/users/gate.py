@@ -50,6 +50,8 @@ REMEMBERED_MAX: Final = 10_000
 """Maximum entries in each cache of password checks and directory responses. The oldest are evicted first."""
 PERMISSIONS_MAX: Final = 100_000
 """Maximum cached permissions. The oldest are evicted first."""
+CLIENT_NAME_BYTES: Final = 63
+"""MQTT client ids of up to this length are never shortened, however long the user name is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -425,8 +427,9 @@ class Gate:
             reason = f"user {user!r} may use the client ids {prefix!r} and '{prefix}/...'"
             return LoginRefused("client_id", reason, f"the client id {client_id!r}")
         if request.listener not in ("", SDK_LISTENER) and client_id != prefix:  # firmware dictates an MQTT client id
-            client_id = f"{prefix}/{shortened(client_name(client_id), CLIENT_ID_BYTES - len(prefix.encode()) - 1)}"
-        if len(client_id.encode()) > CLIENT_ID_BYTES:
+            space = max(CLIENT_ID_BYTES - len(prefix.encode()) - 1, CLIENT_NAME_BYTES)
+            client_id = f"{prefix}/{shortened(client_name(client_id), space)}"
+        elif len(client_id.encode()) > CLIENT_ID_BYTES:
             reason = f"a client id has {CLIENT_ID_BYTES} bytes at most, with the user's name"
             return LoginRefused("client_id", reason, f"a client id of {len(client_id.encode())} bytes")
         permission = self.owner_permission(client_id, guest)

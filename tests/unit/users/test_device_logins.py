@@ -89,6 +89,16 @@ def test_user_add_takes_odd_names_and_each_owns_its_client_ids(path: Path) -> No
         assert owner_of(found.client_id) == found.permission.user == name
 
 
+@pytest.mark.parametrize("size", [64, 71, 127, 256])
+def test_every_valid_user_name_can_log_in_over_mqtt_with_any_client_id(size: int) -> None:
+    name = "n" * size
+    gate = gate_of({name: User(role="all", secrets=SECRETS)})
+    for client in ("lamp", "c" * 127):
+        found = gate.login(LoginRequest(name, "secret", f"/{client}", listener="mqtt"), NOW)
+        assert isinstance(found, LoggedIn)
+        assert found.client_id.startswith(f"{name}/{client[:24]}")
+
+
 def test_a_short_password_needs_a_flag_and_is_named(path: Path) -> None:  # noqa: F811
     words = ("add", "02:00:00:00:00:01", "--role", "publisher", "--password")
     assert "--weak accepts a shorter one" in user(*words, stdin="mqtt\n").stderr

@@ -148,12 +148,13 @@ async def test_client_certificates_per_listener(tmp_path: Path) -> None:
         assert await asyncio.gather(*attempts) == [expected for _, _, expected in table]
 
 
+@pytest.mark.parametrize("name", ["guest", "hub/" * 64], ids=["short name", "longest name"])
 @conversation
-async def test_a_forwarded_client_keeps_its_listener_and_its_client_id_permission() -> None:
+async def test_a_forwarded_client_keeps_its_listener_and_its_client_id_permission(name: str) -> None:
     (port,) = free_ports(1)
     own = 'topic starts_with "dev/{client}/"'
     guest = User(role="r", anonymous=True, listeners=("lan",))
-    users = UsersDocument({"r": Role(publish="all", receive=own)}, {"guest": guest})
+    users = UsersDocument({"r": Role(publish="all", receive=own)}, {name: guest})
     mqtt = MqttSettings(listeners=[MqttListener(port=port, name="lan")])
     async with serving(mqtt, users, layers=Layers(connection_points=2)):
         await (await Device(4).connect(port, "lamp", clean_start=False)).subscribe("#")
