@@ -39,8 +39,12 @@ class LaneSockets:
         self._acceptor: Acceptor | None = None
         self._logged: set[tuple[str, str]] = set()
 
-    async def listen(self, make: MakeProtocol, host: str, port: int) -> int:
+    async def listen(self, make: MakeProtocol, host: str, port: int, *, from_end: bool = False) -> int:
         """Accept connections on `port`, or on a free one of `lanes.ports` if it is 0, and return the port number.
+
+        Args:
+            from_end: Take the highest free port of the range. A restarted coordinator needs its former port, which
+                the other processes would take first if it were the lowest.
 
         Raises:
             OSError: No port can be bound.
@@ -49,7 +53,7 @@ class LaneSockets:
         if self._settings.tls is not None:
             lane_context(self._settings.tls, server=True)
         self._acceptor = Acceptor(make, connect=lambda accepted: self._accept(make, accepted))
-        candidates = [port] if port else self._settings.port_numbers
+        candidates = [port] if port else sorted(self._settings.port_numbers, reverse=from_end)
         for candidate in candidates:
             try:
                 _, bound = await self._acceptor.bind(host, candidate, listen=True)

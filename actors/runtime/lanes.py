@@ -16,6 +16,7 @@ from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from cluster.config import LaneSettings
 from cluster.messages import (
+    COORDINATOR,
     OPERATOR,
     Event,
     Flushed,
@@ -88,7 +89,8 @@ class Lanes:
     async def listen(self, host: str, port: int, settings: LaneSettings | None = None) -> int:
         """Listen for peers on this port (0 for any free port), and return the port number."""
         self._sockets = LaneSockets(settings)
-        return await self._sockets.listen(lambda: self._protocol(None), host, port)
+        is_coordinator = self._own.layer == COORDINATOR
+        return await self._sockets.listen(lambda: self._protocol(None), host, port, from_end=is_coordinator)
 
     def close(self) -> None:
         """Stop listening for peers, and close the link to each peer once its write buffer is flushed."""

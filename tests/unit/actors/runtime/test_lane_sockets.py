@@ -17,11 +17,15 @@ from click.testing import CliRunner
 
 from actors.commands.tls import tls
 from actors.runtime.lane_sockets import LaneSockets
+from actors.runtime.shell import Shell
+from actors.runtime.transport import Identity
 from actors.startup.obstacles import check_start
 from cluster.client import connect
 from cluster.config import Config, LaneSettings, LaneTls, Metrics, RaySettings, config_from, load_config
 from cluster.errors import ConfigError
-from tests.unit.actors.runtime.test_shells import LOOPBACK, MANY, read, sockets
+from cluster.messages import COORDINATOR, MATCHER
+from cluster.metrics.measures import Measures
+from tests.unit.actors.runtime.test_shells import LOOPBACK, MANY, SECRET, read, sockets
 from tests.unit.client.certificates import Authority
 from tests.unit.conversation import conversation
 
@@ -166,6 +170,19 @@ async def test_each_listener_takes_a_free_port_of_the_range():
             await LaneSockets(LaneSettings(ports=f"{first}-{first}")).listen(Echo, OTHER_MACHINE, 0)
         with contextlib.closing(LaneSockets(LaneSettings(ports=f"{first}-{first + 50}"))) as listener:
             assert first < await listener.listen(Echo, OTHER_MACHINE, 0) <= first + 50
+
+
+@conversation
+async def test_a_starting_process_does_not_take_the_port_that_the_next_coordinator_needs():
+    with socket.create_server((LOOPBACK, 0)) as taken:
+        first = min(taken.getsockname()[1], 65_000)
+    settings = LaneSettings(ports=f"{first}-{first + 50}")
+    ports = []
+    for layer in (COORDINATOR, MATCHER):
+        shell = Shell(Identity(layer, 0, 1), SECRET, failed=print, measures=Measures(layer, 1000))
+        ports.append(await shell.listen(LOOPBACK, 0, settings))
+        await shell.stop()
+    assert ports[0] != ports[1]
 
 
 @pytest.mark.parametrize("ports", ["7500", "7599-7500", "0-10", "7500-70000", "a-b"])
