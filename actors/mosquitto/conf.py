@@ -10,7 +10,7 @@ from actors.mosquitto.source import Line, Report, find_file, first_word, read_li
 
 DEFAULT_PORT: Final = 1883
 PLUGINS: Final = ("plugin", "auth_plugin", "global_plugin", "plugin_load", "plugin_use")
-SECURITY: Final = frozenset(("acl_file", "allow_anonymous", "password_file", *PLUGINS))
+SECURITY: Final = frozenset(("acl_file", "allow_anonymous", "clientid_prefixes", "password_file", *PLUGINS))
 """Options that apply to one listener if `per_listener_settings` is true, and otherwise to all listeners."""
 PER_LISTENER: Final = frozenset(
     """accept_protocol_versions bind_interface cafile capath certfile ciphers ciphers_tls1.3 crlfile dhparamfile
@@ -140,7 +140,7 @@ class _Parser:
         for current, line in self._security:
             if line.key in PLUGINS:
                 self._report.add("not converted", line, "plugins are not supported; their users and rules are missing")
-            is_own = self._is_per_listener and line.key != "global_plugin"
+            is_own = self._is_per_listener and line.key not in ("global_plugin", "clientid_prefixes")
             for listener in [current] if is_own else listeners:
                 if line.key in SINGLE and (former := listener.options.get(line.key)) is not None:
                     raise line.error(f"{line.key} is set already at {former.place}")

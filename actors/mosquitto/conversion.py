@@ -12,7 +12,7 @@ from actors.mosquitto.conf import read_conf
 from actors.mosquitto.limits import convert_limits
 from actors.mosquitto.listeners import Converted, convert_listeners
 from actors.mosquitto.source import Report, first_word
-from actors.mosquitto.users import UserConverter
+from actors.mosquitto.users import LONG_ACL_LIMITS, UserConverter
 from cluster.config import USERS_FILE, Config, config_from
 from cluster.errors import ConfigError
 from cluster.users.document import UsersDocument, users_from
@@ -51,6 +51,8 @@ def convert(path: Path) -> Conversion:
         **sections.pop("mqtt", {}),
     }
     document |= sections
+    if users is not None and any(role.limits == LONG_ACL_LIMITS for role in users.roles.values()):
+        document["filters"] = {"conjunctions": LONG_ACL_LIMITS.conjunctions}
     config = config_from(document, f"the converted {CONFIG_FILE}")
     files[CONFIG_FILE] = HEADER + yaml.safe_dump(document, sort_keys=False, allow_unicode=True, width=1000)
     return Conversion(files, config, users, report)

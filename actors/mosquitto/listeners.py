@@ -13,6 +13,7 @@ from cluster.loopback import is_loopback
 
 RESTRICTIONS: Final = {
     "mount_point": "topic prefixes per listener are not supported",
+    "clientid_prefixes": "client ids cannot restrict logins",
     "psk_hint": "pre-shared TLS keys are not supported",
     "bind_interface": "a listener binds to an address, not to an interface",
     "tls_engine": "OpenSSL engines are not supported",

@@ -20,6 +20,8 @@ def parse_passwords(lines: list[Line], report: Report) -> dict[str, Password]:
     for line in lines:
         name, colon, rest = line.text.partition(":")
         name, hashed = name.strip(BLANKS), without_comment(rest.partition(":")[0]).strip(BLANKS)
+        if colon and (former := passwords.pop(name, None)) is not None:
+            report.add("not converted", former.line, f"line {line.number} replaces user {name!r}")
         if not colon:
             report.add("not converted", line, "the line is not NAME:HASH")
         elif reason := user_name_error(name):
@@ -28,8 +30,6 @@ def parse_passwords(lines: list[Line], report: Report) -> dict[str, Password]:
             advice = "add the user with `kittiwake user add NAME --role ROLE --password`"
             report.add("not converted", line, f"user {name!r}: {reason}; {advice}")
         else:
-            if name in passwords:
-                report.add("not converted", passwords[name].line, f"line {line.number} replaces user {name!r}")
             passwords[name] = Password(line, hashed)
     return passwords
 

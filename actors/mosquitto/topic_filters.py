@@ -96,7 +96,15 @@ def _conjunctions(grant: Grant, exact_depth: int) -> Iterator[Tree]:
         depth = max(*lengths, exact_depth if _is_inexact(grant) else 0)
         found = [_exactly(_padded(levels, count), denied) for count in range(max(len(levels) - 1, 1), depth + 1)]
         found.append(list(_deeper(levels, denied, depth)))
-    yield from (tree.all_of([*parts, *common]) for parts in found if parts is not None)
+    yield from (tree.all_of([*_with_one_list(parts), *common]) for parts in found if parts is not None)
+
+
+def _with_one_list(parts: list[Tree]) -> list[Tree]:
+    """Merge the `!=` tests into one `not in` test, because normalising them separately takes quadratic time."""
+    unequal = {one: one.value for one in parts if isinstance(one, Comparison) and one.operator == "!="}
+    if len(unequal) < 2:
+        return parts
+    return [*(one for one in parts if one not in unequal), tree.Not(tree.member_of(TOPIC, list(unequal.values())))]
 
 
 def _exactly(levels: Levels, denied: Sequence[Levels]) -> list[Tree] | None:

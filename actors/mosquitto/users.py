@@ -7,19 +7,23 @@ one password and one role. Such a user gets its first ACL, and may use only the 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
+
+import msgspec
 
 from actors.mosquitto.acl import Acl, parse_acl
 from actors.mosquitto.listeners import Converted
 from actors.mosquitto.passwords import Password, parse_passwords
 from actors.mosquitto.source import Line, Report, find_file, read_lines
-from actors.mosquitto.topic_filters import role_filter
+from actors.mosquitto.topic_filters import Grant, role_filter
+from cluster.errors import FilterError
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.users.document import Certificates, Limits, Role, User, UsersDocument
-from cluster.users.names import user_name_error
-from cluster.users.template import ALL, NONE
+from cluster.users.names import is_topic_level, user_name_error
+from cluster.users.template import ALL, NONE, check
 
 LIMITS: Final = Limits(
     subscriptions=None,
@@ -31,6 +35,8 @@ LIMITS: Final = Limits(
     filter_bytes=None,
 )
 """The limits of imported roles. Mosquitto has no quotas per user, and a long ACL needs many conjunctions."""
+LONG_ACL_LIMITS: Final = msgspec.structs.replace(LIMITS, conjunctions=8 * DEFAULT_LIMITS.conjunctions)
+"""The limits of a role whose filters are too large for LIMITS. Such a role needs a higher `filters.conjunctions`."""
 
 
 class Rights(NamedTuple):
@@ -53,6 +59,21 @@ class Login(NamedTuple):
     rights: Rights
 
 
+class _Names:
+    """Makes names unique by appending `-2`, `-3` and so on."""
+
+    def __init__(self, taken: Iterable[str] = ()) -> None:
+        self._uses = Counter(taken)
+
+    def unused(self, wanted: str) -> str:
+        name = wanted
+        while name in self._uses:
+            self._uses[wanted] += 1
+            name = f"{wanted}-{self._uses[wanted]}"
+        self._uses[name] = 1
+        return name
+
+
 class UserConverter:
     """Reads the password and ACL files of the listeners. Raises ConfigError if a file is unreadable or malformed."""
 
@@ -67,7 +88,10 @@ class UserConverter:
             if (line := one.source.options.get("acl_file")) is not None:
                 self._acls[one.name] = parse_acl(read_lines(find_file(line, folder, report), line), report)
         self._roles: dict[Rights, str] = {}
+        self._role_names = _Names()
+        self._known_rights: dict[tuple[str, str | None], Rights] = {}  # by listener and user
         self._filters: dict[object, str] = {}
+        self._long_filters: set[str] = set()
 
     def convert(self) -> UsersDocument | None:
         """Return the users and roles, or None if every client may do everything."""
@@ -80,15 +104,15 @@ class UserConverter:
             for name, line in acl.user_lines.items():
                 if name not in users:
                     self._report.add("not converted", line, f"user {name[:64]!r} has no password that was converted")
-        users |= self._anonymous_users(set(users))
+        users |= self._anonymous_users(_Names(list(users)))
         certificates = self._certificates()
         if not users and certificates is None:
             self._report.add("changed", self._listeners[0].source.line, "nobody can log in; run `kittiwake user add`")
             users["nobody"] = User(role=self._role(NO_ACCESS, ""), disabled=True)
-        roles = {
-            name: Role(publish=rights.publish, receive=rights.receive, limits=LIMITS)
-            for rights, name in self._roles.items()
-        }
+        roles = {}
+        for rights, name in self._roles.items():
+            limits = LIMITS if self._long_filters.isdisjoint(rights) else LONG_ACL_LIMITS
+            roles[name] = Role(publish=rights.publish, receive=rights.receive, limits=limits)
         return UsersDocument(roles, users, certificates=certificates)
 
     def _is_open(self, listener: Converted) -> bool:
@@ -100,19 +124,30 @@ class UserConverter:
         acl = self._acls.get(listener.name)
         if acl is None:
             return NO_ACCESS if listener.source.has_plugin else UNRESTRICTED
-        texts = []
-        for access in ("write", "read"):
-            grants = tuple(acl.grants(user, access, client_is_user=listener.source.is_set("use_username_as_clientid")))
-            if grants not in self._filters:
-                self._filters[grants] = role_filter(grants, LIMITS.role_conjunctions, self._report)
-            texts.append(self._filters[grants])
-        return Rights(*texts)
+        if user and user not in acl.users and is_topic_level(user):
+            user = ""  # only the patterns apply, so all such users have the same filters
+        if (key := (listener.name, user)) not in self._known_rights:
+            client_is_user = listener.source.is_set("use_username_as_clientid")
+            grants = (acl.grants(user, access, client_is_user=client_is_user) for access in ("write", "read"))
+            self._known_rights[key] = Rights(*(self._filter(tuple(one)) for one in grants))
+        return self._known_rights[key]
+
+    def _filter(self, grants: tuple[Grant, ...]) -> str:
+        if grants not in self._filters:
+            text = self._filters[grants] = role_filter(grants, LONG_ACL_LIMITS.role_conjunctions, self._report)
+            try:
+                check(text, LIMITS.role_conjunctions)
+            except FilterError:
+                self._long_filters.add(text)
+                reason = f"filters.conjunctions is raised to {LONG_ACL_LIMITS.conjunctions}"
+                self._report.add("changed", grants[0].line, f"{reason}, because this ACL is long")
+        return self._filters[grants]
 
     def _role(self, rights: Rights, wanted: str) -> str:
         """Return the name of the role with these filters. A new role's name is derived from `wanted`."""
         if rights not in self._roles:
             name = {UNRESTRICTED: "unrestricted", NO_ACCESS: "no-access"}.get(rights, wanted)
-            self._roles[rights] = _unused(re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:56], set(self._roles.values()))
+            self._roles[rights] = self._role_names.unused(re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:56])
         return self._roles[rights]
 
     def _logins(self) -> dict[str, list[Login]]:
@@ -147,7 +182,7 @@ class UserConverter:
             listeners=() if len(kept) == len(self._listeners) else tuple(one.listener for one in kept),
         )
 
-    def _anonymous_users(self, taken: set[str]) -> dict[str, User]:
+    def _anonymous_users(self, user_names: _Names) -> dict[str, User]:
         groups: dict[tuple[Rights, bool], list[str]] = defaultdict(list)
         for one in self._listeners:
             source = one.source
@@ -167,7 +202,7 @@ class UserConverter:
         for (rights, is_open), names in groups.items():
             role = self._role(rights, "acl-anonymous")
             user = User(role=role, anonymous="any-name" if is_open else True, listeners=tuple(names))
-            users[_unused("anonymous", taken | users.keys())] = user
+            users[user_names.unused("anonymous")] = user
         return users
 
     def _certificates(self) -> Certificates | None:
@@ -181,8 +216,3 @@ class UserConverter:
                 self._report.add("not converted", one.source.line, f"{one.name} admits only listed users: {reason}")
         names = tuple(one.name for one, other in found if other == rights)
         return Certificates(role=self._role(rights, "acl-patterns"), listeners=names)
-
-
-def _unused(name: str, taken: set[str]) -> str:
-    candidates = (name if count == 1 else f"{name}-{count}" for count in range(1, len(taken) + 2))
-    return next(one for one in candidates if one not in taken)

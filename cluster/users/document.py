@@ -49,7 +49,7 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     bytes_per_s: Maximum published bytes per second. Faster publishers are throttled.
     subscriptions: Maximum open subscriptions.
     conjunctions: Maximum conjunctions of a subscription's filter combined with the role's; see `filters.conjunctions`.
-    The role's own filters may have an eighth as many, and at least 16.
+    The role's own filters may have an eighth as many, at least 16 and at most 1,024.
     filter_ms_per_s: CPU time per second for parsing new filters. Further subscriptions wait.
     connections: Maximum open connections.
     stall_ms: How long a subscriber with the `block` policy may block publishers before it is disconnected.
@@ -78,8 +78,8 @@ class Limits(Settings, frozen=True, omit_defaults=True):
     @property
     def role_conjunctions(self) -> int:
         """The maximum number of conjunctions in each of the role's own filters."""
-        most = min(self.conjunctions or DEFAULT_LIMITS.conjunctions, DEFAULT_LIMITS.conjunctions)
-        return max(template.CONJUNCTIONS, most // 8)
+        eighth = (self.conjunctions or DEFAULT_LIMITS.conjunctions) // 8
+        return min(max(template.CONJUNCTIONS, eighth), DEFAULT_LIMITS.conjunctions)
 
 
 UNLIMITED: Final = Limits(

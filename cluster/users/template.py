@@ -42,7 +42,7 @@ ALL: Final = "all"
 NONE: Final = "none"
 CONJUNCTIONS: Final = 16
 """Default maximum of conjunctions (OR branches) in a role's filter. A subscription multiplies them by its own."""
-TEXT_LIMITS: Final = msgspec.structs.replace(DEFAULT_LIMITS, predicates=2048, list_values=4096, text_bytes=256 << 10)
+TEXT_LIMITS: Final = msgspec.structs.replace(DEFAULT_LIMITS, predicates=8192, list_values=4096, text_bytes=256 << 10)
 """Size limits for the text of a role's filter, which may list many more topics than a subscription."""
 _PLACEHOLDER: Final = re.compile("|".join(map(re.escape, (USER, CLIENT, BRACE))))
 

@@ -211,17 +211,47 @@ def test_names_and_topics_stay_text(text: str, tmp_path: Path) -> None:
 
 
 def test_a_long_acl_is_converted_as_far_as_it_fits(tmp_path: Path) -> None:
-    lines = [f"topic read exact/{n}" for n in range(500)] + [f"topic read tree/{n}/#" for n in range(130)]
+    lines = [f"topic read exact/{n}" for n in range(500)] + [f"topic read tree/{n}/#" for n in range(1025)]
     result = converted(tmp_path, acl="\n".join(["user ana", *lines]))
-    assert [receives(result, "ana", topic) for topic in ("exact/499", "tree/126/x", "tree/127/x")] == [
-        True,
-        True,
-        False,
-    ]
-    assert [line.partition(": ")[0] for line in remarks(result, tmp_path)] == ["acl:629", "acl:630", "acl:631"]
+    topics = ("exact/499", "tree/1022/x", "tree/1023/x")
+    assert [receives(result, "ana", topic) for topic in topics] == [True, True, False]
+    assert [line.partition(": ")[0] for line in remarks(result, tmp_path)] == ["acl:1525", "acl:1526"]
+    assert "filters.conjunctions is raised to 8192" in remarks(result, tmp_path, "changed")[0]
     assert result.users is not None
     permission = Permission("ana", "r", result.users.roles["acl-ana"])
-    assert len(permission.joined(filter_of_topics("#"), result.config.filter_limits)) >= 128
+    for topics_wanted in ("#", "+/+/state/#"):
+        assert len(permission.joined(filter_of_topics(topics_wanted), result.config.filter_limits)) >= 1023
     with pytest.raises(FilterError, match="receives only topic in") as refused:
         permission.joined(filter_of_topics("other"), result.config.filter_limits)
     assert len(str(refused.value)) < 600
+
+
+def test_hundreds_of_deny_rules_and_of_rules_with_plus_are_converted(tmp_path: Path) -> None:
+    lines = ["user ana", "topic read d/#", *(f"topic deny d/{n}/#" for n in range(200))]
+    lines += ["user Küche 2", *(f"topic read d/{n}/+/state" for n in range(600))]
+    result = converted(tmp_path, acl="\n".join(lines))
+    assert remarks(result, tmp_path) == []
+    assert [receives(result, "ana", topic) for topic in ("d/199", "d/199/x", "d/200")] == [False, False, True]
+    assert [receives(result, "Küche 2", topic) for topic in ("d/599/x/state", "d/599/x/y/state")] == [True, False]
+
+
+def test_a_short_acl_keeps_the_default_filter_limits(tmp_path: Path) -> None:
+    assert "filters" not in converted(tmp_path).files["broker.yaml"]
+
+
+def test_users_whose_names_give_the_same_role_name_keep_separate_roles(tmp_path: Path) -> None:
+    names = ["灯", "门", "-2", "窗"]
+    acl = "".join(f"user {name}\ntopic read {name}\n" for name in names)
+    result = converted(tmp_path, passwd="".join(f"{name}:{hashed('x')}\n" for name in names), acl=acl)
+    assert [[topic for topic in names if receives(result, name, topic)] for name in names] == [[one] for one in names]
+
+
+def test_client_id_prefixes_are_not_dropped_from_an_open_listener(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"mosquitto.conf:1: .* so the listener on port 1883 is left out"):
+        converted(tmp_path, "clientid_prefixes secret-\nlistener 1883\nallow_anonymous true")
+
+
+def test_a_replaced_password_does_not_return_if_its_successor_is_unusable(tmp_path: Path) -> None:
+    result = converted(tmp_path, passwd=f"{PASSWD}ana:$argon2id$new")
+    assert result.users is not None
+    assert list(result.users.users) == ["Küche 2"]
