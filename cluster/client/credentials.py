@@ -21,10 +21,8 @@ class Credentials:
     """A client's validated login credentials. The `repr` omits the password."""
 
     def __init__(self, user: str | None = None, password: Password | None = None) -> None:
-        if user is not None and not (
-            isinstance(user, str) and user.isprintable() and "/" not in user and 1 <= len(user) <= 64
-        ):
-            raise ConfigError(f"user is {user!r}, it must be a name of 1 to 64 printable characters without a slash")
+        if user is not None and not (isinstance(user, str) and user.isprintable() and 1 <= len(user) <= 64):
+            raise ConfigError(f"user is {user!r}, it must be a name of 1 to 64 printable characters")
         self.user = user or ""
         """The user name, which is empty if a certificate or token identifies the user, or the cluster has no users."""
         self.renews = callable(password)

@@ -300,3 +300,13 @@ async def test_all_who_look_share_one_question_also_if_the_first_leaves():
     tasks[0].cancel()
     answer.set_result(7)
     assert (await asyncio.gather(*tasks[1:]), asked) == ([7, 7], [1])
+
+
+async def test_an_operator_whose_name_has_a_slash_can_listen(tmp_path):
+    users = {"city/ana": {"role": "operator", "secrets": [str(stored_secret("ana"))]}}
+    write_users(tmp_path / "users.yaml", yaml.safe_dump({"roles": {"operator": {"receive": "all"}}, "users": users}))
+    async with console_of(tmp_path) as console:
+        token = (await console.ask("login", token="", user="city/ana", password="ana"))["token"]
+        headers = {"Authorization": f"Bearer {token}"}
+        async with console.http.post("/cluster/listen", json={"text": "no2 > 0"}, headers=headers) as stream:
+            assert json.loads(await stream.content.readline()).get("count") == 0

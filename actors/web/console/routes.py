@@ -32,6 +32,7 @@ from actors.web.site import Site
 from cluster.admin import Admin, Document
 from cluster.errors import FilterError, KittiwakeError, RejectedError
 from cluster.messages.ids import SUBSCRIPTION_MASK
+from cluster.users.names import prefix_of
 
 T = TypeVar("T")
 Name = Annotated[str, Meta(max_length=256)]
@@ -187,11 +188,11 @@ class _Console:
         parsed, rule = trying.read_text((await _body(request, _Try)).text, self._config)
         client_id = f"console-{secrets.token_hex(3)}"
         if login is not None:
-            options = {"client_id": f"{login.user}/{client_id}", "user": login.user, "password": login.request.password}
+            options = {"client_id": f"/{client_id}", "user": login.user, "password": login.request.password}
         elif (await self._access.gate()).is_open:
             options = {"client_id": client_id}
         else:
-            options = {"client_id": f"{self._config.web.user}/{client_id}"}
+            options = {"client_id": f"{prefix_of(self._config.web.user)}/{client_id}"}
         if self._listeners.locked():
             raise KittiwakeError(f"{LISTENERS_MAX} consoles listen already")
         headers = {**NO_STORE, "Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"}

@@ -193,7 +193,7 @@ def test_what_can_t_be_a_password_ends_the_client_at_once(password: Any, text: s
     run(main)
 
 
-@pytest.mark.parametrize("user", ["", "lab/1", "lab\n", "x" * 65, 7])
+@pytest.mark.parametrize("user", ["", "lab\n", "x" * 65, 7])
 def test_what_can_t_be_a_user_is_refused(user: Any) -> None:
     with pytest.raises(ConfigError, match="user is "):
         connect(user=user)
