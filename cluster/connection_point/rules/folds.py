@@ -44,7 +44,7 @@ from cluster.folding.clocks import StepDetector
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
-from cluster.folding.rows import Arrival, FoldBudget, FoldLimits, RuleResult
+from cluster.folding.rows import ROW_SIZE, Arrival, FoldBudget, FoldLimits, RuleResult
 from cluster.messages import COORDINATOR_PEER, Send, ValidPublication
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 from cluster.messages.ids import SESSION_MASK
@@ -117,13 +117,21 @@ class Folds:
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
 
-    def check(self, session: Session, number: int) -> None:
+    def check(self, session: Session, number: int, query: Query) -> None:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.knows_folds:
             raise FilterError("this client is too old for rules ('then ...')")
         budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
         if number not in session.folds and not budget.has_capacity:
             raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
+        former = session.folds.get(number)
+        if former is None or former.query != query:
+            used = self._budgets[session.key][0].size if session.key in self._budgets else 0
+            used -= 0 if former is None or former.fold is None else former.fold.size
+            expected = len(query.expected_keys())
+            if expected and used + expected * ROW_SIZE > self._client_bytes:
+                reason = "the keys of 'expect' do not fit in the memory limit for rule state (folding.client_bytes)"
+                raise FilterError(reason, limit=self._client_bytes)
 
     def open(
         self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool

@@ -27,6 +27,9 @@ RULES = (
     "only x > told(x) per k",
     "show mean(x) within 10s every 5s per k ordered",
     "show sum(x)",
+    "only x > previous(x) and increase(x, 5s) > first(x, 3 readings) - 9 per k",
+    "top 1 by x desc within 10s latest k",
+    'show first(x), last(x), increase(x) every 10s timezone "Europe/Madrid" per k',
     "when x > 4 lasting 2s silent 5s per k at t late 3s",
     "show mean(x) every 5s per k at t",
 )

@@ -344,6 +344,13 @@ def test_rules_beyond_the_memory_of_a_client_are_refused() -> None:
     assert edge.heard(connection) == [frames.Done(9), frames.Done(10)]
 
 
+def test_expected_keys_beyond_the_memory_limit_are_refused() -> None:
+    edge, connection = edge_with(KNOWING, folding=FoldingSettings(client_bytes=4000))
+    edge.say(connection, frames.Subscribe(1, 1, f"* then silent 1m expect {tuple(range(20))} per k", "block"))
+    (refusal,) = edge.heard(connection)
+    assert "the keys of 'expect' do not fit" in refusal.reason
+
+
 def test_sessions_that_have_gone_are_not_kept_for_what_was_due() -> None:
     edge, _ = edge_with(KNOWING)
     for number in range(200):
