@@ -67,12 +67,31 @@ def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[
             line = numbers[-1] if rows else line
             if trouble == _OPEN and not ended and sum(map(len, lines)) <= LINE_BYTES_MAX:
                 held, trouble = "".join(lines), ""
+            elif trouble == _OPEN:
+                yield RowBatch(rows, numbers, trouble, line + 1)
+                yield from _rows_after_open_quote(lines[1:], separator, line + 1)
+                line += len(lines)
+                break
             elif trouble:
                 line, lines = line + 1, lines[1:]
             if rows or trouble:
                 yield RowBatch(rows, numbers, trouble, line)
     if damage:
         yield RowBatch([], (), f"damaged, what follows line {line} is lost: {damage}", line, damaged=True)
+
+
+def _rows_after_open_quote(lines: list[str], separator: str, line: int) -> Iterator[RowBatch]:
+    """Parse the lines after a quote that none of them closes, in linear time.
+
+    A quote that one of these lines leaves open is not closed either, so no row spans lines.
+    """
+    begin = 0
+    for at, one in enumerate(lines):
+        if '"' in one and _parse([one], separator, True)[1] == _OPEN:
+            yield from read_rows(["".join(lines[begin:at])], separator, line + begin)
+            yield RowBatch([], (), _OPEN, line + at + 1)
+            begin = at + 1
+    yield from read_rows(["".join(lines[begin:])], separator, line + begin)
 
 
 def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[str]], str]:

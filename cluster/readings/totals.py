@@ -6,6 +6,8 @@ category can be called "Total" too, so the label alone does not decide. A candid
     no reading follows it, and the same label has not occurred among the readings; or
     its label is in a column of numbers or dates, or is "Subtotal".
 
+In a column of dates, a longer label such as "Total March" counts too, and the row needs no numbers.
+
 Candidates are therefore held back until the next reading or the end of the file.
 """
 
@@ -27,12 +29,16 @@ _LABEL = re.compile(
       | (?:grand[ ]|overall[ ]|gran[ ])? (?:total(?:e|es|s)? | totaal | totalt | sum | suma | summe | somme | somma
           | gesamt(?:summe|ergebnis)? | insgesamt | average | avg\.? | mean | median | promedio | moyenne | mittelwert
           | durchschnitt | razem | итого | 合計 | 合计 | 总计) (?:[ ](?:general|général|result))?
+      | (?P<phrase> (?:[a-z]{1,12}[ ])? (?:totals?|sum|average) (?:[ :].{1,40})? )
     )[ *:]*(?:\([^()\n]{0,30}\):?[ ]*)?$""",
     re.VERBOSE | re.IGNORECASE | re.MULTILINE,
 )
-"""The labels of summary rows. The group `name` has the labels that are also common names."""
-_DATE = re.compile(r"\d{4}-\d\d-\d\d|\d\d?/\d\d?/\d\d|\d\d?\.\d\d?\.\d{4}|^1\d{9}(?:\d{3})?$")
-_AMOUNT = re.compile(r"\s*(?:[+-]?[.,]?\d|=)")
+"""The labels of summary rows. The group `name` has those that are also common names, and `phrase` the longer ones."""
+_DATE = re.compile(
+    r"\d{4}-\d\d-\d\d|\d\d?/\d\d?/\d\d|\d\d?\.\d\d?\.\d{4}|\d\d?[ -][A-Za-z]{3}[ -]\d{4}|^1\d{9}(?:\d{3})?$"
+)
+_AMOUNT = re.compile(r"\s*(?:[+-]?[$€£]? ?[.,]?\d|=)")
+_WORD = re.compile(r"[^\W\d]{2}")
 
 
 def without_totals(batches: Iterable[RowBatch], after_line: int) -> Iterator[RowBatch]:
@@ -85,9 +91,11 @@ class _Sorter:
 
     def _is_candidate(self, row: list[str]) -> bool:
         label = label_of(row)
-        if not self._previous or not _LABEL.fullmatch(label) or label.lower() in self._names:
+        if not self._previous or not (found := _LABEL.fullmatch(label)) or label.lower() in self._names:
             return False
-        return any(map(_AMOUNT.match, row)) and not any(_DATE.search(cell.strip()) for cell in row)
+        if any(_DATE.search(cell.strip()) for cell in row):
+            return False
+        return bool(_DATE.search(self._above_label(row)) or (not found["phrase"] and any(map(_AMOUNT.match, row))))
 
     def _release(self, *, is_end: bool) -> Iterator[RowBatch]:
         held, self._held = self._held, []
@@ -101,5 +109,10 @@ class _Sorter:
 
     def _is_out_of_place(self, row: list[str]) -> bool:
         """Return whether the row's label is in a column in which the latest reading has a number or a date."""
+        above = self._above_label(row)
+        return bool(_DATE.search(above) or (_AMOUNT.match(above) and not _WORD.search(above)))
+
+    def _above_label(self, row: list[str]) -> str:
+        """Return the latest reading's cell in the column of this row's label."""
         column = next(column for column, cell in enumerate(row) if cell.strip())
-        return column < len(self._previous) and _AMOUNT.match(self._previous[column]) is not None
+        return self._previous[column].strip() if column < len(self._previous) else ""

@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.readings import CsvFile, TableOptions
+from cluster.readings import rows as row_parser
 
 
 @pytest.fixture
@@ -71,6 +72,7 @@ def test_an_identifier_beyond_the_range_of_numbers_keeps_its_row(read, identifie
         "Total (2 rows),,3.5",
         "Summe,,=SUM(C2:C3)",
         "Total,3.5",
+        "Total,,€3.5",
         "Min,,1.5\nMax,,2\nAverage,,1.75",
         "Total,,3.5\n\nSource: city council,,",
     ],
@@ -101,6 +103,7 @@ def test_subtotals_between_readings_are_left_out(read):
         "station,time,no2\nShell,2026-03-01,1\nTotal,2026-03-01,2\n",
         "owner,no2\nAnna,1\nMax,2\n",
         "station,no2\nTotal,1\n",
+        "station,no2\n3rd Avenue,1\nMedia,2\nPark,3\n",
         "total,mean\n1,2\n3,4\n",
         "station,no2\nShell,1\nTotal Oil,2\n",
     ],
@@ -117,3 +120,17 @@ def test_totals_can_be_kept(read):
 def test_a_total_at_the_end_of_a_long_file(read):
     rows, messages = read("station,no2\n" + "some station,1\n" * 5000 + "Total,5000\n")
     assert (len(rows), messages[0][:5]) == (5000, "5002:")
+
+
+@pytest.mark.parametrize("footer", ["Total,", "Total March,3", "Totals for 2026,3", "Monthly total,3", "Sum of no2,3"])
+def test_a_longer_label_in_a_column_of_dates_is_a_summary(read, footer):
+    rows, messages = read(f"time,no2\n2026-03-01,1\n2026-03-02,2\n{footer}\n")
+    assert ([no2 for *_, no2 in rows], messages[0][:10]) == ([1, 2], "4: the row")
+
+
+def test_many_unclosed_quotes_do_not_each_parse_the_rest_of_the_file(read, monkeypatch):
+    parsed, parse = [], row_parser._parse
+    monkeypatch.setattr(row_parser, "_parse", lambda lines, *more: parsed.append(len(lines)) or parse(lines, *more))
+    rows, messages = read("station,no2\na,1\n" + 'b",x,"2\nc,3\n' * 300)
+    assert (len(rows), [one[:2] for one in messages[:2]]) == (301, ["3:", "5:"])
+    assert sum(parsed) < 20 * 600
