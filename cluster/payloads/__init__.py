@@ -8,6 +8,7 @@ for the console. See docs/reference/payloads.md.
     rules        matches topics against the configured payload rules
     presets      the built-in rules for common devices and network servers
     mapping      copies values to standard names such as `station`, `time` and `lat`, and converts numeric text
+    degrees      parses latitudes and longitudes that are written as text
     devices      the table that gives fixed sensors a position and other attributes
     flattening   converts nested objects and lists to attributes, within a publication's limits
     formats      detects a payload's format and calls its decoder

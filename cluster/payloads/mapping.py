@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import zoneinfo
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from cluster.errors import ConfigError
 from cluster.payloads.decoded import Value
+from cluster.payloads.degrees import DEGREES_MAX, degrees_of
 from cluster.payloads.flattening import NAME_BYTES
 from cluster.payloads.text import number_if_obvious, number_if_possible
 from cluster.timestamps import EARLIEST, seconds_at, unambiguous_seconds_at
@@ -16,6 +18,8 @@ _NUMERIC: Final = frozenset({"lat", "lon", "altitude"})
 _IDENTIFIERS: Final = frozenset({"station", "device"})
 _TIME_KEYS: Final = ("time", "received_at", "timestamp", "ts")
 _POSITION_KEYS: Final = (("latitude", "longitude"), ("lat", "lon"), ("lat", "lng"))
+_GATEWAY = re.compile(r"gateway|^gw|^rx|base_?station", re.IGNORECASE)
+"""The keys of objects that describe the receiver of a radio message instead of its sender."""
 _ENVELOPE_OBJECTS: Final = 64
 """Maximum number of objects outside a rule's `root` that are searched for a position."""
 
@@ -47,18 +51,12 @@ class ValueMapping:
     def converted(self, name: str, value: Any) -> Any:
         """Return a payload's value as the attribute `name` holds it. An invalid `time` becomes None."""
         if name == "time" and name in self.sources:
-            return self._seconds(value)
+            return _seconds(value, self._zone)
         if name in self._numeric:
+            if name in DEGREES_MAX and type(value) is str:
+                return value if (degrees := degrees_of(name, value.strip())) is None else degrees
             return number_if_possible(value)
         return number_if_obvious(value) if self._converts_all and name not in _IDENTIFIERS else value
-
-    def _seconds(self, value: Any) -> float | None:
-        if type(value) not in (str, int, float) or (type(value) is int and abs(value) >= 2**64):
-            return None
-        time_s = unambiguous_seconds_at(value)
-        if time_s is not None and self._zone is not None:
-            time_s = seconds_at(value, zone=self._zone)
-        return time_s if time_s is not None and time_s >= EARLIEST else None  # earlier: the clock was never set
 
     def convert_numbers(self, found: dict[str, Value]) -> None:
         if self._converts_all or self._numeric:
@@ -73,8 +71,22 @@ class ValueMapping:
         for path in self.sources[name]:
             for value in (levels.get(path), value_at(document, path), found.get(path)):
                 converted = None if value is None else self.converted(name, value)
-                if converted is not None and (name not in self._numeric or type(converted) in (int, float)):
+                if converted is not None and (name not in self._numeric or _is_in_range(name, converted)):
                     yield converted
+
+
+def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None = None) -> float | None:
+    if type(value) not in (str, int, float) or (type(value) is int and abs(value) >= 2**64):
+        return None
+    time_s = unambiguous_seconds_at(value)
+    if time_s is not None and zone is not None:
+        time_s = seconds_at(value, zone=zone)
+    return time_s if time_s is not None and time_s >= EARLIEST else None  # earlier: the clock was never set
+
+
+def _is_in_range(name: str, value: Any) -> bool:
+    """Return whether a value is a number, and valid as `lat` or `lon`. Some devices send -200 without a GPS fix."""
+    return type(value) in (int, float) and (name not in DEGREES_MAX or abs(value) <= DEGREES_MAX[name])
 
 
 def value_at(node: Any, path: str) -> Any:
@@ -107,7 +119,10 @@ def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[
     """
     for key in _TIME_KEYS:
         if type(document.get(key)) in (str, int, float):
-            yield from ((key, document[key]), ("time", document[key]))
+            if key != "time":
+                yield key, document[key]
+            if _seconds(document[key]) is not None:  # not an uptime
+                yield "time", document[key]
     has_position = type(content) is dict and any(key in content for keys in _POSITION_KEYS for key in keys)
     objects = [] if has_position else [("", document)]
     for prefix, node in objects:
@@ -118,5 +133,5 @@ def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[
                 return
         inner = ((key, value) for key, value in node.items() if type(value) is dict and value is not content)
         for key, value in inner:
-            if len(objects) < _ENVELOPE_OBJECTS:
+            if len(objects) < _ENVELOPE_OBJECTS and not _GATEWAY.search(str(key)):
                 objects.append((f"{prefix}{key}.", value))

@@ -17,19 +17,25 @@ class Preset(NamedTuple):
     root: str = ""
     value: str = "value"
     numbers: bool = False
+    format: str = "auto"
     unless: str = ""
     """A regular expression. The pattern does not apply to a topic in which the expression is found."""
 
 
 def _position(*objects: str) -> dict[str, list[str]]:
     """Return the mapping that takes the position from the first of these object paths that has one."""
-    spellings = {"lat": ("latitude", "lat"), "lon": ("longitude", "lon", "lng"), "altitude": ("altitude", "alt")}
+    spellings = {
+        "lat": ("latitude", "lat", "Latitude"),
+        "lon": ("longitude", "lon", "lng", "Longitude"),
+        "altitude": ("altitude", "alt"),
+    }
     return {name: [path + key for path in objects for key in keys] for name, keys in spellings.items()}
 
 
 _NAMED_BY_TOPIC: Final = {"station": ["device"]}
 _TASMOTA_PARTICULATES: Final = ("SDS0X1", "PMS5003", "PMS3003", "HPMA115S0", "VINDRIKTNING")
 _AIRROHR_PARTICULATES: Final = ("SDS_", "PMS_", "SPS30_", "HPM_", "NPM_", "SEN5X_", "")
+_SHELLY_RPC: Final = _NAMED_BY_TOPIC | {"time": ["params.ts"]}
 _FIWARE: Final = _NAMED_BY_TOPIC | {"time": ["TimeInstant", "time", "ts"]}
 
 PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
@@ -39,7 +45,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
             {
                 "station": ["device", "end_device_ids.device_id"],
                 "time": ["received_at", "uplink_message.received_at"],
-                **_position("", "uplink_message.locations.frm-payload.", "uplink_message.locations.user."),
+                **_position("", "gps_1.", "uplink_message.locations.frm-payload.", "uplink_message.locations.user."),
                 "rssi": ["uplink_message.rx_metadata.0.rssi"],
                 "snr": ["uplink_message.rx_metadata.0.snr"],
             },
@@ -79,7 +85,8 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
         ),
     ),
     "shelly": (
-        Preset("{device}/events/rpc", _NAMED_BY_TOPIC | {"time": ["params.ts"]}, root="params"),
+        Preset("{device}/events/rpc", _SHELLY_RPC, root="params"),
+        Preset("shellies/{device}/events/rpc", _SHELLY_RPC, root="params"),
         Preset("shellies/{device}/sensor/{name}", _NAMED_BY_TOPIC, value="{name}"),
         Preset("shellies/{device}/{name...}", _NAMED_BY_TOPIC, value="{name}", unless=r"/(command|set)$"),
         Preset("{device}/status/{component}", _NAMED_BY_TOPIC),
@@ -88,7 +95,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
         Preset(
             "owntracks/{device...}",
             _NAMED_BY_TOPIC | {"time": ["tst"]} | _position(""),
-            unless=r"/(cmd|dump|event|info|status|step|waypoints?)$",
+            unless=r"/(beacon|cmd|dump|event|info|status|step|waypoints?)$",
         ),
     ),
     "sensor.community": (
@@ -105,10 +112,11 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
             },
         ),
     ),
-    "fiware": tuple(
-        Preset(f"/{protocol}/+/{{device}}/attrs{level}", _FIWARE, value=value, numbers=True)
-        for level, value in (("", "value"), ("/{name}", "{name}"))
-        for protocol in ("json", "ul")
+    "fiware": (
+        Preset("/json/+/{device}/attrs", _FIWARE, numbers=True),
+        Preset("/ul/+/{device}/attrs", _FIWARE, numbers=True, format="ultralight"),
+        Preset("/json/+/{device}/attrs/{name}", _FIWARE, value="{name}", numbers=True),
+        Preset("/ul/+/{device}/attrs/{name}", _FIWARE, value="{name}", numbers=True),
     ),
 }
 """The topic patterns of each preset. A rule that has its own `topic` uses the settings of the first pattern."""

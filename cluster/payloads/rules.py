@@ -116,6 +116,7 @@ def _expanded(rule: PayloadRule) -> Iterator[tuple[PayloadRule, str]]:
             topic=rule.topic or preset.topic,
             root=rule.root or preset.root,
             value=preset.value if rule.value == "value" else rule.value,
+            format=preset.format if rule.format == AUTO else rule.format,
             attributes={**preset.attributes, **rule.attributes},
             numbers=rule.numbers or preset.numbers,
         )

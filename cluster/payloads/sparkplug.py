@@ -113,16 +113,12 @@ class SparkplugDecoder:
 
         source: Pairs = list(zip(("group", "node", "device"), key[1:], strict=False)) if len(levels) > 3 else []
         sent_ms = message.timestamp or max((metric.timestamp for _, metric in metrics), default=0)
-        current = Measured([], source, sent_ms / 1000 or None)
-        historical: dict[int, Measured] = {}
+        named: list[tuple[str, Any, Any]] = []
         skipped = 0
         for written, metric in metrics:
             if not (name := written or (names.get(metric.alias) if metric.HasField("alias") else "")):
                 skipped += 1
                 continue
-            reading = current
-            if metric.is_historical and 0 < metric.timestamp < sent_ms:
-                reading = historical.setdefault(metric.timestamp, Measured([], source, metric.timestamp / 1000))
             if metric.HasField("template_value"):
                 if not written:  # the members of an instance that is identified by its alias
                     members: list[tuple[str, Any]] = []
@@ -130,8 +126,8 @@ class SparkplugDecoder:
                     check_count(len(metrics) + len(members), METRICS_MAX)
                     metrics += members
             else:
-                reading.values.append((name, _value(metric, metric.datatype or types.get(name, 0))))
-        return Batch([one for one in (*historical.values(), current) if one.values], skipped)
+                named.append((name, metric, _value(metric, metric.datatype or types.get(name, 0))))
+        return Batch(_readings(named, source, sent_ms), skipped)
 
     def _take(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
         """Remove and return the declarations for an edge node or device."""
@@ -151,6 +147,24 @@ class SparkplugDecoder:
         while self.size_bytes > DECLARED_BYTES:
             largest = max(self._sizes, key=self._sizes.__getitem__)
             self._take(largest, next(iter(self._declared[largest])))
+
+
+def _readings(named: list[tuple[str, Any, Any]], source: Pairs, sent_ms: int) -> list[Measured]:
+    """Group (name, metric, value) triples into a reading for each past time, followed by the current reading.
+
+    A value is past if it is marked as historical, or if the payload has a later value for the same name.
+    """
+    latest_ms: dict[str, int] = {}
+    for name, metric, _ in named:
+        latest_ms[name] = max(latest_ms.get(name, 0), 0 if metric.is_historical else metric.timestamp)
+    current = Measured([], source, sent_ms / 1000 or None)
+    past: dict[int, Measured] = {}
+    for name, metric, value in named:
+        reading, at_ms = current, metric.timestamp
+        if 0 < at_ms < sent_ms and (metric.is_historical or at_ms < latest_ms[name]):
+            reading = past.setdefault(at_ms, Measured([], source, at_ms / 1000))
+        reading.values.append((name, value))
+    return [one for one in (*past.values(), current) if one.values]
 
 
 def _gather(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
@@ -180,6 +194,8 @@ def _value(metric: Any, datatype: int) -> Any:
             case "int_value" | "long_value":
                 if bits := _SIGNED_BITS.get(datatype):
                     return (value + (half := 1 << bits - 1)) % (1 << bits) - half
+                if not datatype and value >= (2**31 if field.name == "int_value" else 2**63):
+                    return BROKEN  # probably negative, but only the birth message says so
                 return value / 1000 if datatype == _DATE_TIME else value
             case "float_value":
                 return _shortest_float(value)

@@ -23,13 +23,16 @@ _UTF_16 = re.compile(rb"(\xff\xfe|\xfe\xff)|(\0[{\[]\0)|([{\[]\0[^\0]\0)")
 _UTF_16_CODECS: Final = {1: "utf-16", 2: "utf-16-be", 3: "utf-16-le"}
 """The codec for each group of _UTF_16: a byte order mark, or the start of JSON in either byte order."""
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1b]")
+_PACKED_NUMBER = re.compile(rb"\0.*|..\0\0(?:\0{4})?|(?!\d\d)(?=.*[\x80-\xff])(?:.{4}|[@A\xc0].{7})", re.DOTALL)
+"""Bytes that are more likely a binary integer or float than text with padding or in Latin-1."""
 _WINDOWS_1252: Final = {
     0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(128, 256)
 }
 
 _NUMBER = re.compile(r"[+-]?(?:(\d{1,20})|(?:\d{1,40}\.\d{0,40}|\.\d{1,40}|\d{1,40})(?:[eE][+-]?\d{1,3})?)", re.ASCII)
 _CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)
-_WITH_UNIT = re.compile(r"([+-]?[\d.,]{1,40})\s*(?:[^\d\s.,+-]\S{0,9})?")
+_WITH_UNIT = re.compile(r"([+-]?[\d.,]{1,40})\s*(?:[^\d\s.,+xX-][^\d\s]{0,9}(?:(?<=m)[23](?:/[a-z]+)?)?)?")
+"""A number and its unit. The only digit in a unit is the exponent of m2 or m3, so `12:30` and `3e99999` have none."""
 _DECIMAL_COMMA = re.compile(r"[+-]?(?:0,\d+|\d+,(?:\d{1,2}|\d{4,}))", re.ASCII)
 
 _TOKENS_MAX: Final = 20_000
@@ -38,7 +41,7 @@ _TOKEN = re.compile(
     r"""(?P<string>"[^"\\]*(?:\\.[^"\\]*)*"?)
       | '(?P<quoted>[^'\\]*(?:\\.[^'\\]*)*)'?
       | (?P<word>\d[^\s\0"'{}\[\],]*|[^\s\0"'{}\[\],:]+)(?P<is_name>\s*:)?
-      | (?P<no_value>:)(?=[\s\0]*[,}])
+      | (?P<no_value>:)(?:\s*-?\d+,\d+)?(?=[\s\0]*[,}])
       | ,(?=[\s\0]*[}\]])
       | \0+""",
     re.VERBOSE | re.DOTALL,
@@ -71,10 +74,13 @@ def short_text(payload: bytes) -> str | None:
     if len(payload) > TEXT_BYTES:
         return None
     try:
-        text = payload.decode().strip().strip(PADDING)
+        text = payload.decode().strip()
+        if "\0" in text and _PACKED_NUMBER.fullmatch(payload):
+            return None
+        text = text.strip(PADDING)
     except UnicodeDecodeError:
         text = to_text(payload)
-        if 3 * len(text.encode("ascii", "ignore")) < 2 * len(text):
+        if 3 * len(text.encode("ascii", "ignore")) < 2 * len(text) or _PACKED_NUMBER.fullmatch(payload):
             return None  # most bytes are printable in Latin-1, so binary data would pass as text
     return text if text.isprintable() and text[:1] not in ("", "{", "[", '"') else None
 
@@ -110,7 +116,7 @@ def repaired_json(text: str) -> str:
     """Rewrite nearly valid JSON for Python's parser. A value that has no meaning becomes NaN.
 
     The function repairs missing or unquoted values, unquoted names, single quotes, invalid escapes, trailing commas and
-    null characters between tokens.
+    null characters between tokens. A member's number with a decimal comma counts as a missing value.
     """
     return _TOKEN.sub(_repaired_token, text, count=_TOKENS_MAX)
 

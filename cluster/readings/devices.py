@@ -17,8 +17,8 @@ from cluster.config import Config
 from cluster.config.sections import MqttDevices
 from cluster.errors import ConfigError
 from cluster.language.normal import Value
+from cluster.payloads.degrees import DEGREES_MAX, degrees_of
 from cluster.payloads.flattening import NAME_BYTES
-from cluster.payloads.text import number_of
 from cluster.readings.source import Publication, ReadingsError
 from cluster.readings.table_form import TableOptions
 from cluster.readings.tabular import CsvFile
@@ -31,9 +31,6 @@ _STANDARD_NAMES: Final = {
     **dict.fromkeys(("lon", "lng", "long", "longitude", "longitud"), "lon"),
 }
 """The attribute for each column name that is recognised in any letter case."""
-_DEGREES_MAX: Final = {"lat": 90, "lon": 180}
-_DEGREES = re.compile(r"([\d.]+) *°?(?: *([\d.]+) *['′’])?(?: *([\d.]+) *(?:\"|″|”|''))? *([NSEW]?)")
-_HEMISPHERES: Final = {"lat": ("N", "S"), "lon": ("E", "W")}
 
 
 def with_devices(config: Config) -> Config:
@@ -56,18 +53,20 @@ def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[
     """Return the attribute that identifies a device, and each device's other attributes."""
     path = devices.file
     # The first pass only finds the columns, so an ambiguous number must not fail it.
-    columns = [one.name for one in CsvFile(path, TableOptions(decimal=".")).form.columns if one is not None]
+    columns = [
+        one.name for one in CsvFile(path, TableOptions(decimal=".", keep_totals=True)).form.columns if one is not None
+    ]
     names = _attribute_names(path, columns)
     key = _STANDARD_NAMES.get(devices.key.lower(), devices.key) or names[columns[0]]
-    if key not in names.values() or key in _DEGREES_MAX or len(columns) < 2:
+    if key not in names.values() or key in DEGREES_MAX or len(columns) < 2:
         raise ReadingsError(
             f"{path}: needs a column that identifies the device, and others with its attributes; found "
             f"{', '.join(columns)}. The first column identifies the device, unless mqtt.devices.key names another"
         )
     if "topic" in names.values() and key != "topic":
         raise ReadingsError(f"{path}: a column called topic must be the first column, or be named by mqtt.devices.key")
-    as_text = tuple(column for column in columns if names[column] in (key, *_DEGREES_MAX))
-    table = CsvFile(path, TableOptions(decimal=devices.decimal, text=as_text))
+    as_text = tuple(column for column in columns if names[column] in (key, *DEGREES_MAX))
+    table = CsvFile(path, TableOptions(decimal=devices.decimal, text=as_text, keep_totals=True))
     rows: dict[str, dict[str, Value]] = {}
     for cells in table:
         row: Publication = {names[column]: value for column, value in cells.items()}
@@ -102,29 +101,14 @@ def _checked(row: Publication, where: str, string_bytes: int) -> Publication:
     if ("lat" in row) != ("lon" in row):
         raise ReadingsError(f"{where} has only one of lat and lon")
     for name, value in row.items():
-        if name in _DEGREES_MAX:
-            row[name] = degrees = _degrees(name, str(value))
-            if degrees is None or abs(degrees) > _DEGREES_MAX[name]:
-                most = _DEGREES_MAX[name]
+        if name in DEGREES_MAX:
+            row[name] = degrees = degrees_of(name, str(value))
+            if degrees is None or abs(degrees) > DEGREES_MAX[name]:
+                most = DEGREES_MAX[name]
                 raise ReadingsError(f"{where} has {name} {value!r}; expected degrees from -{most} to {most} (WGS 84)")
         elif isinstance(value, str) and len(value.encode()) > string_bytes:
             raise ReadingsError(f"{where} has a {name} longer than client_limits.string_bytes")
     return row
-
-
-def _degrees(name: str, text: str) -> float | None:
-    """Parse a latitude or longitude such as `-3.7`, `3,7 W` or `3°42'0"W`. A comma is always a decimal mark."""
-    text = text.replace(",", ".").replace("\u2212", "-").replace("º", "°").upper()
-    if (number := number_of(text)) is not None:
-        return float(number)
-    found = _DEGREES.fullmatch(text.removeprefix("-"))
-    if found is None or (found[4] and (text[0] == "-" or found[4] not in _HEMISPHERES[name])):
-        return None
-    whole, minutes, seconds = (number_of(part or "0") for part in found.group(1, 2, 3))
-    if whole is None or minutes is None or seconds is None or max(minutes, seconds) >= 60:
-        return None
-    degrees = round(whole + minutes / 60 + seconds / 3600, 7)
-    return -degrees if text[0] == "-" or found[4] == _HEMISPHERES[name][1] else degrees
 
 
 def _shown(values: Iterable[Value]) -> str:

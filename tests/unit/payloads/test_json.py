@@ -130,3 +130,32 @@ def test_numbers_as_text_need_a_setting():
     assert read(payload, numbers=["id", "h", "p", "x"]) == sent | {"id": 7, "h": 45, "p": 1.5}
     assert read('{"a":{"b":["1.5"]}}', numbers=True) == {"a.b.0": 1.5}
     assert read('"20.5"', numbers=True) == {"value": 20.5}
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [b"\0\0\x005", b"\x005", b"5\0\0\0", b"12\0\0\0\0\0\0", b"BH\0\0", b"\0\0HB", b"A\xbc=q", b"@7\xb333333"],
+)
+def test_a_binary_number_is_reported_instead_of_being_read_as_text(payload):
+    reader = PayloadReader()
+    assert (reader.attributes("t", payload), reader.losses.unread) == ({"topic": "t"}, 1)
+
+
+@pytest.mark.parametrize(
+    ("payload", "value"), [(b"5\0", 5), (b"21.5\0\0\0\0", 21.5), (b"21\xb0C", "21°C"), (b"T\xfcr auf!", "Tür auf!")]
+)
+def test_text_with_the_size_of_a_binary_number(payload, value):
+    assert read(payload) == {"value": value}
+
+
+def test_a_decimal_comma_hides_no_other_value():
+    assert read('{"t":21,5,"h":40,"l":[1,5],"p": -0,25}') == {"h": 40, "l.0": 1, "l.1": 5}
+
+
+@pytest.mark.parametrize("text", ["3e99999", "1e999", "0x1F", "0xFF", "12:30", "1/2", "3k3", "12ab34"])
+def test_the_rest_of_an_identifier_is_not_a_unit(text):
+    assert read(json.dumps({"a": text, "b": "12 µg/m3", "c": "7m3/h"}), numbers=["a", "b", "c"]) == {
+        "a": text,
+        "b": 12,
+        "c": 7,
+    }

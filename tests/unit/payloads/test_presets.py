@@ -63,6 +63,26 @@ MESSAGES = [
         {"src": "plug-a1", "method": "NotifyStatus", "params": {"ts": T, "switch:0": {"apower": 9.5}}},
         Reading("plug-a1", "switch:0.apower", 9.5, T, *UNPLACED),
     ),
+    (
+        "shellies/plug-a1/events/rpc",
+        {"params": {"ts": T, "switch:0": {"apower": 9.5}}},
+        Reading("plug-a1", "switch:0.apower", 9.5, T, *UNPLACED),
+    ),
+    (
+        "v3/air@ttn/devices/van/up",
+        UPLINK | {"uplink_message": {"decoded_payload": {"t": 1, "gps_1": HERE}}},
+        Reading("van", "t", 1, T, *PLACED),
+    ),
+    (
+        "application/7/device/00aa/event/up",
+        {"object": {"t": 1, "Latitude": 41.4, "Longitude": 2.2}},
+        Reading("00aa", "t", 1, T + 5, *PLACED),
+    ),
+    (
+        "airrohr/no-fix",
+        {"esp8266id": "1", "sensordatavalues": values(SDS_P1="9.10", GPS_lat="-200.000000", GPS_lon="-200.000000")},
+        Reading("1", "pm10", 9.1, T + 5, *UNPLACED),
+    ),
     ("plug-a1/status/switch:0", {"apower": 9.5}, Reading("plug-a1", "apower", 9.5, T + 5, *UNPLACED)),
     ("shellies/ht-b2/sensor/temperature", 21.5, Reading("ht-b2", "temperature", 21.5, T + 5, *UNPLACED)),
     ("shellies/pm-c3/relay/0/power", 60, Reading("pm-c3", "relay/0/power", 60, T + 5, *UNPLACED)),
@@ -159,3 +179,22 @@ def test_mapped_attributes_take_the_first_valid_path_and_survive_a_full_publicat
 def test_invalid_rules(rule, complaint):
     with pytest.raises(ConfigError, match=f"payload rule 1 .*{complaint}"):
         PayloadReader((rule,))
+
+
+def test_a_root_takes_neither_an_uptime_for_the_time_nor_a_gateway_for_the_position():
+    payload = {"ts": 5123, "gateway": HERE, "rxInfo": {"location": HERE}, "gw": HERE, "d": {"t": 1}}
+    assert read(json.dumps(payload), root="d") == {"t": 1, "ts": 5123}
+    assert read('{"time":5123,"d":{"t":1}}', root="d") == {"t": 1}
+
+
+@pytest.mark.parametrize(
+    ("lat", "lon", "position"),
+    [("33.5S", "3,7 W", (-33.5, -3.7)), ("40°30'N", "3°15'E", (40.5, 3.25)), ("4025.1", "3 N", (None, None))],
+)
+def test_a_mapped_position_keeps_its_hemisphere_and_minutes(lat, lon, position):
+    found = read(json.dumps({"y": lat, "x": lon}), attributes={"lat": "y", "lon": "x"})
+    assert (found.get("lat"), found.get("lon")) == position
+
+
+def test_fiware_reads_ultralight_without_a_number(reader):
+    assert reader.attributes("/ul/key/door/attrs", b"state|open")["state"] == "open"

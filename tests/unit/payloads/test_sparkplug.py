@@ -111,3 +111,15 @@ def test_too_many_metrics_are_reported():
     reader = PayloadReader()
     assert list(reader.attributes("spBv1.0/g/NBIRTH/n", b"\x12\x00" * 30_000)) == ["topic"]
     assert reader.losses.samples()[0]["problem"] == "has more than 20,000 values"
+
+
+def test_an_integer_whose_sign_depends_on_an_unseen_birth_is_skipped():
+    payload = sparkplug(metric(name="a", int=2**32 - 5), metric(name="b", long=2**64 - 5), metric(name="c", int=5))
+    found = read(payload, "spBv1.0/g/NDATA/n")
+    assert [found.get(name) for name in "abc"] == [None, None, 5]
+
+
+def test_buffered_values_of_a_metric_are_separate_readings():
+    at = 1_779_999_000_000
+    payload = sparkplug(metric(name="t", at=at + 1000, int=20), metric(name="t", at=at, int=90))
+    assert read(payload, "spBv1.0/g/NDATA/n").items() >= {"t": 20, "0.t": 90, "0.time": at / 1000}.items()

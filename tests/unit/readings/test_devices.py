@@ -73,3 +73,7 @@ def test_a_missing_file_and_the_decimal_mark(load):
     with pytest.raises(ConfigError, match=r"mqtt\.devices: .*other\.csv: No such file"):
         load("", "other.csv")
     assert load("station;h\na;1,234\nb;980\n", '{file: s.csv, decimal: ","}').attributes("air/a", b"1")["h"] == 1.234
+
+
+def test_a_device_may_be_named_like_a_summary_row(load):
+    assert load("station,lat,lon\nShell,1,2\nTotal,3,4\n").attributes("air/Total", b"1")["lat"] == 3
