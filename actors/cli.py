@@ -55,7 +55,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("condition", "condition", "Define virtual sensors and alarms that the cluster runs."),
     ),
     "Diagnose": (
-        CommandEntry("check", "check", "Check a filter, and try it on a file."),
+        CommandEntry("check", "check", "Check a filter or rule, and try it on a file."),
         CommandEntry("why", "why", "Explain whether a subscription matches a reading."),
         CommandEntry("busiest", "busiest", "Show the subscriptions that match most often."),
     ),

@@ -87,7 +87,7 @@ def test_without_the_broker_it_says_which_extra(command: list[str], missing: str
 
 def test_whatever_an_extra_brings_is_told_by_the_extra() -> None:
     pyproject = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
-    imported = {"pyyaml": "yaml", "prometheus-client": "prometheus_client"}
+    imported = {"pyyaml": "yaml", "prometheus-client": "prometheus_client", "protobuf": "google"}
     for extra in ("broker", "analytics"):
         wanted = pyproject["project"]["optional-dependencies"]
         for each in [*wanted["testing"], *wanted[extra]]:
