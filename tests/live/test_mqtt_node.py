@@ -99,16 +99,21 @@ const [library, one, other] = process.argv.slice(1);
 const { connectAsync } = require(library);
 (async () => {
   for (const protocolVersion of [4, 5]) {
-    const connect = (port) => connectAsync(`ws://127.0.0.1:${port}/mqtt`, { protocolVersion });
-    const [sensor, page] = [await connect(one), await connect(other)];
+    const connect = (address) => connectAsync(`ws://127.0.0.1:${address}`, { protocolVersion, reconnectPeriod: 0 });
+    const [sensor, page] = [await connect(one), await connect(`${other}/mqtt`)];
     const next = () => new Promise((resolve) => page.once("message", (topic, data) => resolve(`${topic} ${data}`)));
     await page.subscribeAsync("where/no2 > 40/js/#", { qos: 2 });
     const reading = next();
     for (const no2 of [39, 41]) await sensor.publishAsync("js/28", JSON.stringify({ no2 }), { qos: 2 });
     console.log(await reading);
-    const figure = next();
+    await page.subscribeAsync("burst", { qos: 1 });
+    const [sent, seen] = [[...Array(100).keys()], []];
+    const burst = new Promise((resolve) => page.on("message", (_, data) => seen.push(+data) == 100 && resolve()));
+    await Promise.all([burst, ...sent.map((n) => sensor.publishAsync("burst", `${n}`, { qos: 1 }))]);
+    console.log(`burst in order: ${seen.join() == sent.join()}`);
+    const version = next();
     await page.subscribeAsync("$SYS/broker/version");
-    console.log((await figure).split(" ", 2).join(" "));
+    console.log((await version).split(" ", 2).join(" "));
     await Promise.all([sensor.endAsync(), page.endAsync()]);
   }
 })();
@@ -117,4 +122,5 @@ const { connectAsync } = require(library);
 
 def test_mqtt_js_over_websocket(ports):  # noqa: F811
     said = printed([NODE, "-e", MQTT_JS, str(PREFIX / "node_modules/mqtt"), *map(str, ports)], timeout_s=PATIENCE_S)
-    assert said.splitlines() == ['where/no2 > 40/js/28 {"no2":41}', "$SYS/broker/version kittiwake"] * 2
+    expected = ['where/no2 > 40/js/28 {"no2":41}', "burst in order: true", "$SYS/broker/version kittiwake"]
+    assert said.splitlines() == expected * 2
