@@ -84,6 +84,10 @@ from cluster.wire.frames import (
 
 BEHIND: Final = 100
 """Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
+BEHIND_BYTES: Final = 1 << 20
+"""Reading also pauses when more bytes than this have arrived since a packet began to wait."""
+BEFORE_LOGIN_BYTES: Final = 1 << 18
+"""Reading pauses when more bytes than this have arrived while the login is pending."""
 
 DELIVERIES: Final = 1 << 30
 """The delivery attempts allowed per notification in a persistent session: effectively unlimited, as in MQTT."""
@@ -170,6 +174,8 @@ class MqttConnection:
         """A persistent session's stored packet identifiers, until CONNACK is sent."""
         self._waiting: deque[Packet | BrokenStream] = deque()
         """Received packets that wait for the login to complete or for flow control credit."""
+        self._backlog_bytes = 0
+        """The bytes received since the last time that neither the login nor a packet was waiting."""
         self._resumed: list[tuple[int, str]] = []
         """A resumed session's subscriptions that are not parsed yet."""
         self._deferred: list[ServerFrame] | None = None
@@ -190,8 +196,9 @@ class MqttConnection:
 
     @property
     def is_behind(self) -> bool:
-        """Whether so many packets wait that reading from the socket should pause."""
-        return len(self._waiting) > BEHIND and not self.link.is_over
+        """Whether so many packets or bytes wait that reading from the socket should pause."""
+        limit = BEHIND_BYTES if self._is_in else BEFORE_LOGIN_BYTES
+        return (len(self._waiting) > BEHIND or self._backlog_bytes > limit) and not self.link.is_over
 
     # From the client ----------------------------------------------------------------------------------------------
 
@@ -210,6 +217,7 @@ class MqttConnection:
         plain = was_idle and self._plain.read(data, link.version)
         if plain and self._publishing.publish(plain[0], plain[1]):
             return False
+        self._backlog_bytes += len(data)
         for packet in (was_idle and plain_pubacks(data)) or self._reader.feed(data):
             if isinstance(packet, PingreqPacket) and self._is_in:
                 self.link.write(PingrespPacket())
@@ -247,6 +255,8 @@ class MqttConnection:
             self._break(BrokenStream(violation.reason, violation.text))
         if len(link.to_broker) > first + 1:
             link.to_broker[first:] = self._publishing.merge(link.to_broker[first:])
+        if not self._waiting and (self._is_in or self._connect is None):
+            self._backlog_bytes = 0
         self._is_idle = self._is_in and not self._waiting and not self._reader.pending
         self._exchanges.flush()
 
@@ -379,7 +389,7 @@ class MqttConnection:
         elif isinstance(frame, NotifyValid):
             self._delivering.notify_valid(frame)
         elif isinstance(frame, Done):
-            self._publishing.done(frame.request)
+            self._publishing.done(frame.request, has_deleted=frame.has_deleted)
             self._subscribing.done(frame.request, frame.warning)
             self._exchanges.stored(frame.request)
             self._see_welcomed()
@@ -390,6 +400,8 @@ class MqttConnection:
             self._delivering.skipped(frame)
         elif isinstance(frame, KeptIdentifiers):
             self._identifiers = frame
+            self._subscribing.closed = dict.fromkeys(frame.closed)
+            self._resumed += frame.closed.items()
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
         elif isinstance(frame, Welcome):

@@ -78,7 +78,9 @@ class Delivering:
                     facts = facts or _shared_facts(frame, place, run, attributes)
                 publisher, _, time_us = frame.runs[run]
                 own = numbers[first : first + count]
-                self._exchanges.send(position, self._packets(publisher, time_us, attributes, own, mark, facts))
+                self._exchanges.send(
+                    position, self._packets(publisher, time_us, attributes, own, mark, facts, position)
+                )
             at += length
             first += count
 
@@ -114,21 +116,22 @@ class Delivering:
         numbers: tuple[int, ...],
         mark: int,
         facts: Facts | None,
+        position: int = 0,
     ) -> dict[str, PublishPacket]:
         """Return a notification's PUBLISH packets, one per group of subscriptions. `mark` holds its delivery flags."""
         topic, content = _message(attributes, publisher)
         if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
             return {}  # an SDK client must not impersonate the broker
-        by_number = self._subscribing.by_number
-        if facts is not None and numbers[0] in by_number:
+        find = self._subscribing.find
+        if facts is not None and (first := find(numbers[0])) is not None:
             # A shared rule publishes its results under its own name, which is not the topic of any reading.
             is_unknown = publisher.startswith(_SHARED_RULE) and not is_topic(attributes.get("topic"))
             of_reading = "" if not publisher or is_unknown or facts.what == "report" else topic
-            topic = result_topic(facts, by_number[numbers[0]].asked.topic_filter, of_reading)
+            topic = result_topic(facts, first.asked.topic_filter, of_reading)
             content = result_content(facts, attributes, content)
         # The initial messages may include some published after subscribing. Only earlier ones get the retain flag.
         retained = mark & GIVEN > 0 and any(
-            not held.since_us or time_us <= held.since_us for held in map(by_number.get, numbers) if held is not None
+            not held.since_us or time_us <= held.since_us for held in map(find, numbers) if held is not None
         )
         expires_s = content.expires_s
         if expires_s is not None:
@@ -138,7 +141,7 @@ class Delivering:
             if expires_s <= 0 and (waited_s or retained):
                 return {}
         packets = {}
-        for name, matching in self._copies(publisher, topic, numbers).items():
+        for name, matching in self._copies(publisher, topic, numbers, position).items():
             qos = min(content.qos, max(held.options.qos for held in matching))
             packets[name] = PublishPacket(
                 matching[0].asked.echo + topic,
@@ -150,21 +153,31 @@ class Delivering:
             )
         return packets
 
-    def _copies(self, publisher: str, topic: str, numbers: tuple[int, ...]) -> dict[str, list[MqttSubscription]]:
+    def _copies(
+        self, publisher: str, topic: str, numbers: tuple[int, ...], position: int
+    ) -> dict[str, list[MqttSubscription]]:
         """Group the subscriptions that receive a publication, so that each group can share one PUBLISH."""
         copies: dict[str, list[MqttSubscription]] = {}
         for number in numbers:
-            named = self._subscribing.by_number.get(number)
-            held = None if named is None else self._subscribing.by_text.get(named.asked.text)
+            held = self._receiver(number, position)
             if held is None or (held.options.no_local and publisher == self._link.client_id):
                 continue
             topics = held.asked.topic_filter
             if topics != topic and not topic_matches(topics, topic):
                 continue
             matching = copies.setdefault(held.copy_name(self._link.separate_copies), [])
-            if held not in matching:
+            if all(one.asked.text != held.asked.text for one in matching):
                 matching.append(held)
         return copies
+
+    def _receiver(self, number: int, position: int) -> MqttSubscription | None:
+        """Return the subscription that a match is delivered to. A closed one gets only retransmissions [3.10.4-3]."""
+        subscribing = self._subscribing
+        closed = subscribing.closed.get(number)
+        if closed is not None and self._exchanges.has_begun(position, closed.copy_name(self._link.separate_copies)):
+            return closed
+        named = subscribing.by_number.get(number)
+        return None if named is None else subscribing.by_text.get(named.asked.text)
 
     def _properties(self, content: Content, expires_s: int | None, matching: list[MqttSubscription]) -> Properties:
         if self._link.version < 5:

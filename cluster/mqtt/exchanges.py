@@ -113,6 +113,10 @@ class Exchanges:
         self._end_earlier(earlier, notification)
         self._send_waiting()
 
+    def has_begun(self, position: int, name: str) -> bool:
+        """Return whether an earlier connection sent the PUBLISH that `send` would get under this position and key."""
+        return crc32(name.encode()) in self._earlier.get(position, ())
+
     @property
     def takes_plain(self) -> bool:
         """Whether the fast encoder may be used: there are no topic aliases and no handshakes left to resume."""

@@ -77,6 +77,8 @@ class _Unanswered(msgspec.Struct, gc=False):
     """The number of a request to delete a retained message, which must complete before the reply; 0 for none."""
     refused: bool = False
     """Whether the message is refused because its topic is reserved for the broker."""
+    has_deleted: bool = False
+    """Whether the message has deleted a retained message. The reply is then a success, even if it is not delivered."""
 
 
 class MqttPublishing:
@@ -94,6 +96,8 @@ class MqttPublishing:
         """Error codes and texts, by sequence, for replies that wait for earlier ones."""
         self._clearing: dict[int, str] = {}
         """The topic of each pending Unpublish request that removes a retained message."""
+        self._deletions: set[int] = set()
+        """The sequence numbers of the unacknowledged publications that are empty retained messages."""
         self._in_flight_bytes = 0
         self._sizes: list[int] = []
         """The size of each unacknowledged publication, in order."""
@@ -152,7 +156,7 @@ class MqttPublishing:
         valid_ms, keys, clearing = 0, _NO_KEYS, 0
         if packet.retain:
             valid_ms, key = _validity(packet)
-            keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key, packet.topic))
+            keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key, packet.topic, sequence))
         level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
         self._link.to_broker.append(Publish(sequence, level, _pack_length(size), data, valid_ms, 0, keys))
         if qos:
@@ -166,10 +170,11 @@ class MqttPublishing:
     def _log(self, outcome: str, topic: str, reason: str) -> None:
         self._link.log(outcome, f"topic {topic[:100]!r}: {reason}")
 
-    def _clear(self, key: str, topic: str) -> int:
+    def _clear(self, key: str, topic: str, sequence: int) -> int:
         """Request the removal of a retained message, and return the request's number."""
         request = self._link.new_request()
         self._clearing[request] = topic
+        self._deletions.add(sequence)
         self._link.to_broker.append(Unpublish(request, None, 0, key))
         return request
 
@@ -250,6 +255,8 @@ class MqttPublishing:
             self._acknowledged = frame.upto
             self._in_flight_bytes -= sum(self._sizes[:count])
             del self._sizes[:count], self._topics[:count]
+            if self._deletions:
+                self._deletions = {sequence for sequence in self._deletions if sequence > frame.upto}
         self._answer()
         if self._outcomes:  # QoS 0 messages get no reply, so discard their errors
             listed = {one.sequence for one in self._unanswered}
@@ -262,13 +269,14 @@ class MqttPublishing:
             if not text.startswith(OVERLOADED):
                 refused = text.startswith("permission")
                 self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
-                self._log("publication refused", topics.get(sequence, ""), text)
+                outcome = "empty message not delivered" if sequence in self._deletions else "publication refused"
+                self._log(outcome, topics.get(sequence, ""), text)
         for sequence, text in frame.not_kept:
             if sequence not in self._outcomes:
                 self._outcomes[sequence] = Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"
                 self._log("publication not retained", topics.get(sequence, ""), text)
 
-    def done(self, request: int, refusal: str = "") -> None:
+    def done(self, request: int, refusal: str = "", *, has_deleted: bool = False) -> None:
         """Handle the broker's reply to a request, if publishing made it. `refusal` is the error text, or ""."""
         if self._repeating is not None and request == self._repeating[0]:
             self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
@@ -276,16 +284,20 @@ class MqttPublishing:
             if refusal:
                 self._link.log("publication refused", refusal)
         elif request in self._clearing:
-            self._cleared(request, refusal)
+            self._cleared(request, refusal, has_deleted=has_deleted)
         elif self.receipts is not None:
             self.receipts.stored(request)
 
-    def _cleared(self, request: int, refusal: str) -> None:
+    def _cleared(self, request: int, refusal: str, *, has_deleted: bool) -> None:
         topic = self._clearing.pop(request)
         if refusal:
             self._log("retained message not deleted", topic, refusal)
-            outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
-            self._outcomes.update({one.sequence: outcome for one in self._unanswered if one.clearing == request})
+        for one in self._unanswered:
+            if one.clearing == request:
+                one.has_deleted = has_deleted
+                if refusal:
+                    outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
+                    self._outcomes.setdefault(one.sequence, outcome)
         self._answer()
 
     def _answer(self) -> None:
@@ -295,6 +307,8 @@ class MqttPublishing:
                 break
             answered += 1
             reason, text = _REFUSED if one.refused else self._outcomes.pop(one.sequence, _ACCEPTED)
+            if one.has_deleted:
+                reason, text = _ACCEPTED
             if one.qos == 1:
                 if reason:
                     self._link.write(PubackPacket(one.packet_id, reason, self._link.explained(text)))

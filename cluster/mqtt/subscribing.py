@@ -127,6 +127,8 @@ class Subscribing:
         """Every subscription that a notification may refer to, including those being closed."""
         self.by_text: dict[str, MqttSubscription] = {}
         """The current subscriptions, by the topic filter text that the client sent."""
+        self.closed: dict[int, MqttSubscription | None] = {}
+        """Closed subscriptions of a resumed session, for which only retransmissions are sent; None until parsed."""
         self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = {}
         """For each pending request: its SUBACK or UNSUBACK, its index there, and the subscription being opened."""
         self._seconds: dict[str, int] = {}
@@ -242,7 +244,11 @@ class Subscribing:
 
         The numbers wrap around, because a persistent session may see millions of SUBSCRIBE packets.
         """
-        while self._next % 2 != is_second or self._next & SUBSCRIPTION_MASK in self.by_number:
+        while (
+            self._next % 2 != is_second
+            or self._next & SUBSCRIPTION_MASK in self.by_number
+            or self._next & SUBSCRIPTION_MASK in self.closed
+        ):
             self._next += 1
         self._next += 1
         return self._next - 1 & SUBSCRIPTION_MASK
@@ -263,6 +269,10 @@ class Subscribing:
         policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
         initial = INITIAL_VALID if retained else INITIAL_NONE
         self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial))
+
+    def find(self, number: int) -> MqttSubscription | None:
+        """Return the open or closed subscription that a notification refers to."""
+        return self.by_number.get(number) or self.closed.get(number)
 
     def given(self, number: int) -> None:
         """Close a temporary subscription that only fetches retained messages, once it has received them all."""
@@ -297,6 +307,8 @@ class Subscribing:
             return
         request = self._link.new_request()
         self._closing[request] = number
+        if (held := self.by_number.get(number)) is not None and held.is_open and not held.since_us:
+            self.closed[number] = held  # an earlier connection opened it, so retransmissions may still be due
         if answer is not None:
             answer.missing += 1
             self._asked[request] = answer, 0, None
@@ -360,9 +372,11 @@ class Subscribing:
         with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
             asked = self._read(carried.options.topic_filter, properties, WIDEST_LIMITS)
-            held = self.by_number[number] = MqttSubscription(
-                number, asked, carried.options, carried.identifier, is_open=True
-            )
+            held = MqttSubscription(number, asked, carried.options, carried.identifier, is_open=True)
+            if number in self.closed:
+                self.closed[number] = held
+                return
+            self.by_number[number] = held
             self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
             if carried.is_second or asked.text in self.by_text:
                 self._close(self._seconds.get(asked.text))

@@ -453,6 +453,8 @@ class Done(Frame, frozen=True, array_like=True, omit_defaults=True, tag=67, gc=F
     """The id of the request that this frame answers."""
     warning: str = ""
     """Explains why the subscription will not receive some of the publications that it asks for."""
+    has_deleted: bool = False
+    """Whether an Unpublish deleted a retained message. Set only for MQTT clients with a restricted role."""
 
 
 class Refused(Frame, frozen=True, array_like=True, tag=68, gc=False):
@@ -738,6 +740,8 @@ class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
     gone: list[int]
     has_expired: bool = False
     """Whether the session ended with its last connection, so that this connection must make a clean start."""
+    closed: dict[int, str] = {}
+    """The stored filters, by number, of closed subscriptions whose unacknowledged messages will be redelivered."""
 
 
 ClientFrame = (

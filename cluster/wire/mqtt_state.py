@@ -58,3 +58,5 @@ class MqttState(msgspec.Struct, array_like=True):
     will_delay_s: int = 0
     guest: GuestLogin | None = None
     """The token or directory login that set the will. None for other logins and without authentication."""
+    closed: dict[int, str] = {}
+    """The stored filters, by number, of closed subscriptions whose sent messages are not yet acknowledged."""

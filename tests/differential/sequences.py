@@ -42,10 +42,6 @@ class Comparison:
         before = list(self._pairs.items())
         actions = {self._publish: 10, self._subscribe: 6, self._unsubscribe: 1, self._connect: 2, self._leave: 3}
         actions[self._stop_acknowledging] = 0.5
-        if name in self._pairs and not self._pairs[name][0].acknowledges:
-            # Allowed: after a reconnect, Kittiwake does not resend the messages of an ended subscription. Resent
-            # retained messages could not be told from Mosquitto's copies for overlapping subscriptions.
-            del actions[self._subscribe], actions[self._unsubscribe]
         (action,) = self._rng.choices(list(actions), list(actions.values())) if name in self._pairs else [self._connect]
         request = action(name)
         for broker in self._brokers:
@@ -163,15 +159,21 @@ def _normalised(client, request, name, *, is_mosquitto):
         messages.sort(key=lambda one: one.topic)  # Allowed: retained messages come in any order.
         if is_mosquitto and request.requests[0].no_local:  # Allowed: Mosquitto ignores No Local for retained messages.
             messages = [one for one in messages if not one.payload.startswith(name.encode())]
-    messages = _merged(messages) if is_mosquitto else [_merged([one])[0] for one in messages]
+    messages = _merged(messages, is_mosquitto=is_mosquitto)
     return {"is_open": client.is_open, "replies": list(map(_brief, replies)), "messages": list(map(_brief, messages))}
 
 
-def _merged(messages):
-    """Allowed: overlapping subscriptions get one copy from Kittiwake, with the highest QoS and all identifiers."""
+def _merged(messages, *, is_mosquitto):
+    """Allowed: overlapping subscriptions get one copy from Kittiwake, with the highest QoS and all identifiers.
+
+    Each SUBSCRIBE gets its own copy of a retained message. When resent, those copies look like Mosquitto's copies for
+    overlapping subscriptions, so they are merged for both brokers.
+    """
+    resent = {(one.topic, one.payload) for one in messages if one.retain and one.duplicate}
     copies = {}
-    for one in messages:
-        copies.setdefault((one.topic, one.payload), []).append(one)
+    for place, one in enumerate(messages):
+        key = one.topic, one.payload
+        copies.setdefault(key if is_mosquitto or key in resent else place, []).append(one)
     merged = []
     for same in copies.values():
         identifiers = tuple(sorted(number for one in same for number in one.properties.subscription_identifier))

@@ -170,7 +170,7 @@ class DurableSession(SessionQueue):
         if saved.deliveries:
             known = decode_deliveries(saved.deliveries)
             delivery_progress.deliveries = {one: count for one, count in known.items() if one in queue.entries}
-        session._settlement.only(session.subscriptions)
+        session._settlement.only(session._redelivered_for)
         # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
         delivery_progress.sent = max((session._state().sent, *delivery_progress.deliveries))
         if state.window:
@@ -307,8 +307,12 @@ class DurableSession(SessionQueue):
 
     def close(self, number: int) -> None:
         """Remove a subscription from memory and from disk."""
-        if self.subscriptions.pop(number, None) is not None:
+        held = self.subscriptions.pop(number, None)
+        if held is not None:
             self._journal.write(RemoveSubscription(self.number, number))
+            if self.mqtt is not None and (self._delivery_progress.flight or self._delivery_progress.deliveries):
+                self.mqtt.closed[number] = held.filter
+                self.save()
         if number in self._places:
             self.served(number)
         if number in self._shelf.numbers:
@@ -316,7 +320,19 @@ class DurableSession(SessionQueue):
             self.save()
 
     def keep(self, live: Column) -> None:
-        self._settlement.keep(live)
+        self._settlement.keep(live, keeps_redeliveries=self.mqtt is not None and bool(self.mqtt.closed))
+
+    @property
+    def _redelivered_for(self) -> Collection[int]:
+        """The subscriptions whose notifications outlast a connection. MQTT includes closed ones [3.10.4-3]."""
+        return self.subscriptions if self.mqtt is None else self.subscriptions.keys() | self.mqtt.closed.keys()
+
+    def discard_closed(self) -> None:
+        """Remove the notifications that are only kept for an MQTT client's closed subscriptions."""
+        if self.mqtt is not None and self.mqtt.closed:
+            self.mqtt.closed = {}
+            self._settlement.only(self.subscriptions)
+            self.save()
 
     # Subscriptions that are set aside ---------------------------------------------------------------------------------
 
@@ -451,7 +467,7 @@ class DurableSession(SessionQueue):
             return
         self.detached_ms = now_ms
         self._settlement.detach()
-        self._settlement.only(self.subscriptions)
+        self._settlement.only(self._redelivered_for)
         for entry in self._queue.entries.values():
             entry.blocks = False
         self._settlement.trim()
@@ -577,7 +593,7 @@ class DurableSession(SessionQueue):
                 ]
             if len(kept) < len(numbers):
                 self._settlement.narrow(entry, columns.pack(columns.UINT32, kept))
-        self._settlement.only(self.subscriptions)
+        self._settlement.only(self._redelivered_for)
         self.save()
         self._settlement.trim()
 
@@ -615,6 +631,9 @@ class DurableSession(SessionQueue):
     def gather(self) -> tuple[list[Write], _Receipt]:
         """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
         queue = self._queue
+        if self.mqtt is not None and self.mqtt.closed:
+            needed = self._settlement.unacknowledged_subscriptions()
+            self.mqtt.closed = {number: text for number, text in self.mqtt.closed.items() if number in needed}
         given = queue.fresh_below_stored() if queue.unstored else []
         writes = [*queue.appends(), *queue.discard(self.upto), *self._shelf.gather()]
         writes.append(SaveSession(self.number, msgspec.msgpack.encode(self._state())))

@@ -155,13 +155,25 @@ class Settlement:
 
     # Closed subscriptions ---------------------------------------------------------------------------------------------
 
-    def keep(self, live: Column) -> None:
-        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open."""
+    def unacknowledged_subscriptions(self) -> set[int]:
+        """Return the numbers of the subscriptions that have a notification in flight or due for redelivery."""
+        progress, entries = self._delivery_progress, self._queue.entries
+        sent = progress.flight.keys() | progress.deliveries.keys()
+        return set(columns.unpack(columns.UINT32, b"".join(entries[position].numbers for position in sent)))
+
+    def keep(self, live: Column, *, keeps_redeliveries: bool) -> None:
+        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open.
+
+        Args:
+            keeps_redeliveries: Also keep the notifications that were sent on an earlier connection.
+        """
+        progress = self._delivery_progress
         for entry in list(self._queue.entries.values()):
-            if entry.position in self._delivery_progress.flight:
+            if entry.position in progress.flight or (keeps_redeliveries and entry.position in progress.deliveries):
                 continue
             numbers = columns.u32(entry.numbers)
-            kept = numbers[live[numbers]]
+            known = numbers[numbers < len(live)]  # `live` does not cover subscriptions closed before a restart
+            kept = known[live[known]]
             if len(kept) < len(numbers):
                 self.narrow(entry, kept.tobytes())
 

@@ -59,9 +59,14 @@ class MqttSessions:
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Send the packet identifiers in use to an MQTT client's new connection."""
         state = durable.mqtt
-        if state is not None and session.connection is not None and self._table.connections[session.connection].is_mqtt:
-            gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
-            self._out.write(session, KeptIdentifiers(state.sent, state.received, gone, session.ends_with_connection))
+        if state is None or session.connection is None:
+            return
+        if not self._table.connections[session.connection].is_mqtt:
+            durable.discard_closed()  # an SDK client may reuse their numbers
+            return
+        gone = sorted({one.position for one in state.sent.values() if not durable.owes(one.position)})
+        has_expired = session.ends_with_connection
+        self._out.write(session, KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed))
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""

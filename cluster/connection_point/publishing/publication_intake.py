@@ -210,7 +210,7 @@ class PublicationIntake:
         if used != key:
             # The user may have published under the unprefixed key with an earlier role.
             self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
-        self._validity.unpublish_key(connection, request, used, permits)
+        self._validity.unpublish_key(connection, request, used, permits, is_mqtt=session.publications.is_mqtt)
 
     def acknowledge(self, message: Acknowledge) -> None:
         """Apply an exit point's acknowledgements. Those of retained publications wait until these are on disk."""

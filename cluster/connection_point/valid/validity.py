@@ -373,9 +373,16 @@ class Validity:
         instances = None if instance is None else [instance]
         self._begin(session, request, publisher, instances, sequence, set())
 
-    def unpublish_key(self, connection: int, request: int, key: str, permits: Permits | None) -> None:
+    def unpublish_key(
+        self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False
+    ) -> None:
         """Withdraw the publication under a replacing key if `permits` allows it, then add the reply to `withdrawn`."""
         answer: Done | Refused = Done(request)
+
+        def check(holder: KeyHolder) -> bool:
+            nonlocal answer
+            answer = Done(request, has_deleted=is_mqtt)  # `deny` replaces this reply
+            return permits is None or permits(holder)
 
         def deny(_: int, reason: str) -> None:
             nonlocal answer
@@ -384,7 +391,7 @@ class Validity:
         def done() -> None:
             self._when_written(partial(self._withdrawn, connection, answer))
 
-        self.replacing.claim({key: NOBODY}, permits=permits, deny=deny, done=done)
+        self.replacing.claim({key: NOBODY}, permits=permits and check, deny=deny, done=done)
 
     def _begin(
         self,

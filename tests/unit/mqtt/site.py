@@ -15,7 +15,11 @@ from tests.properties.mqtt_world import MqttWorld
 from tests.unit.mqtt.test_timers import Scripted
 
 PERSISTENT = {"clean_start": False, "properties": Properties(session_expiry_interval=3600)}
-ROLES = {"operator": Role({}, "all", "all"), "truck": Role({}, 'topic starts_with "trucks/"', "all")}
+ROLES = {
+    "operator": Role({}, "all", "all"),
+    "truck": Role({}, 'topic starts_with "trucks/"', "all"),
+    "sensor": Role({}, 'kind == "air"', "all"),
+}
 SECRETS = (str(stored_secret("made")),)
 
 

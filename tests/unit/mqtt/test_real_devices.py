@@ -220,3 +220,27 @@ def test_a_message_expires_while_it_waits_for_the_receive_maximum():
     slow.say(PubackPacket(slow.came[-1].packet_id))
     assert slow.came[-1].payload == b"2"
     assert 53 <= slow.came[-1].properties.message_expiry_interval <= 55
+
+
+@pytest.mark.parametrize(("qos", "slot", "session"), [(1, 0, {}), (1, 1, {}), (2, 1, PERSISTENT)])
+def test_deleting_a_retained_message_under_a_content_permission_succeeds(qos, slot, session):
+    site = Site(users=True)
+    site.device("roof", user="sensor").say(PublishPacket("air/1", b'{"kind":"air"}', 1, True, packet_id=1))
+    watcher, roof = site.device("watcher", "air/1"), site.device("roof", slot=slot, user="sensor", **session)
+    assert len(watcher.messages()) == 1
+    roof.say(PublishPacket("air/1", b"", qos, True, packet_id=2))
+    assert roof.came[-1].reason == Reason.SUCCESS
+    assert site.device("late", "air/1").messages() == watcher.messages() == []
+    assert site.log[-1].startswith("empty message not delivered: client 'sensor/roof'")
+    roof.say(PublishPacket("air/1", b"", qos, True, packet_id=3))  # there is nothing left to delete
+    assert roof.came[-1].reason == Reason.NOT_AUTHORIZED
+
+
+def test_a_refused_deletion_does_not_claim_that_the_message_was_delivered():
+    site = Site(users=True)
+    site.device("boss").say(PublishPacket("air/1", b"1", 1, True, packet_id=1))
+    roof = site.device("roof", slot=1, user="sensor")
+    roof.say(PublishPacket("air/1", b"", 1, True, packet_id=2))
+    assert roof.came[-1].reason == Reason.NOT_AUTHORIZED
+    assert "delivered" not in roof.came[-1].properties.reason_string
+    assert site.device("late", "air/1").messages() == [("air/1", "1")]

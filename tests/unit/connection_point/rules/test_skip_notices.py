@@ -1,6 +1,5 @@
 """A reading that a rule skips is counted, reported to whoever runs the rule, and explained."""
 
-
 import pytest
 
 from actors.commands.status import rules_line
