@@ -18,9 +18,11 @@ from cluster.messages import (
     SendClient,
 )
 from cluster.mqtt.exchanges import Exchanges
-from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.link import MqttLink
+from cluster.mqtt.packets import ConnectPacket, PacketType, Properties, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.plain_reading import plain_pubacks
 from cluster.mqtt.reader import PacketReader
+from cluster.wire.mqtt_state import SentMessage
 from tests.unit.mqtt.test_cost import acknowledge, publish, with_persistent_subscriber
 from tests.unit.mqtt.test_many_devices import Fleet
 
@@ -122,3 +124,16 @@ def test_whole_pubacks_are_read_like_any_packet(data):
 @pytest.mark.parametrize("data", [b"\x40\2\0\0", b"\x40\2\0", b"\x40\2\0\1\x50\2\0\1", b"\x40\6\0\1\x40\2\0\1"])
 def test_other_reads_are_left_to_the_general_reader(data):
     assert not plain_pubacks(data)
+
+
+def test_identifiers_from_queue_positions_wrap_and_avoid_those_of_an_earlier_connection():
+    """Older releases numbered a connection's messages from 1, whatever their positions."""
+    link = MqttLink()
+    link.version = 5
+    exchanges = Exchanges(link)
+    exchanges.is_persistent = True
+    exchanges.resume({1: SentMessage(65_532, 0, PacketType.PUBACK), 2: SentMessage(65_533, 0, PacketType.PUBCOMP)}, [])
+    for position in range(65_534, 65_538):
+        exchanges.send(position, {"": PublishPacket("air", b"1", 1)})
+    packets = PacketReader(1000, version=5).feed(b"".join(link.to_client))
+    assert [packet.packet_id for packet in packets] == [65_534, 65_535, 3, 4]
