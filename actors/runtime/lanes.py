@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Any, Protocol
 
@@ -41,19 +40,27 @@ REDIAL_S = 0.1
 log = logging.getLogger("kittiwake")
 
 
-class Dispatch(Protocol):
-    def __call__(self, event: Event, decoding_ns: int = 0) -> None: ...
+class LaneOwner(Protocol):
+    """The I/O driver (shell) to which `Lanes` passes its events."""
+
+    is_stopped: bool
+
+    def dispatch(self, event: Event) -> None: ...
+
+    def handle(self, event: Event, began_ns: int, decoding_ns: int = 0) -> None: ...
+
+    def input_ended(self, began_ns: int) -> None: ...
 
 
 class PeerLink:
     """The reliable message link (lane) to one peer process. It survives TCP reconnects, but not the peer's restart."""
 
-    def __init__(self, identity: Identity, member: Member | None) -> None:
+    def __init__(self, identity: Identity, member: Member | None, ack_every_ms: int) -> None:
         self.identity = identity
         self.peer = identity.peer
         self.member = member
         """The peer process to connect to, or None if that peer connects to this process."""
-        self.lane = Lane()
+        self.lane = Lane(ack_every_ms=ack_every_ms)
         self.protocol: LaneProtocol | None = None
         self.dialling: asyncio.Task[None] | None = None
 
@@ -62,17 +69,18 @@ class Lanes:
     """All the acknowledged links (lanes) between this process and its peer processes.
 
     Args:
-        runs: Returns whether the shell is still running.
         turn_ns: Time budget for messages per event loop iteration, or None for no limit.
+        ack_every_ms: The interval at which a steady stream of messages is acknowledged.
     """
 
     def __init__(
-        self, own: Identity, secret: bytes, *, dispatch: Dispatch, runs: Callable[[], bool], turn_ns: int | None
+        self, own: Identity, secret: bytes, owner: LaneOwner, *, turn_ns: int | None, ack_every_ms: int
     ) -> None:
         self._own = own
         self._secret = secret
-        self._dispatch = dispatch
-        self._runs = runs
+        self._owner = owner
+        self._dispatch = owner.dispatch
+        self._ack_every_ms = ack_every_ms
         self.turn_ns = turn_ns
         self.links: dict[Peer, PeerLink] = {}
         self._sockets = LaneSockets()
@@ -85,6 +93,7 @@ class Lanes:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
         self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames read but not yet processed, in order
+        self._is_continuing = False  # whether a call of `_continue` is scheduled
 
     async def listen(self, host: str, port: int, settings: LaneSettings | None = None) -> int:
         """Listen for peers on this port (0 for any free port), and return the port number."""
@@ -108,9 +117,9 @@ class Lanes:
         return task
 
     def tick(self, now_ms: int) -> None:
-        for peer, link in self.links.items():
+        for link in self.links.values():
             link.lane.tick(now_ms)
-            self._dirty[peer] = link
+        self._dirty.update(self.links)
 
     def backlogs(self) -> list[Backlog]:
         """Return, for each peer, the lowest backlog of sent but unacknowledged messages since the previous call."""
@@ -158,7 +167,7 @@ class Lanes:
             return
         if link is not None:
             self._drop(link, "replaced by another incarnation")
-        link = self.links[member.peer] = PeerLink(identity, member)
+        link = self.links[member.peer] = PeerLink(identity, member, self._ack_every_ms)
         link.dialling = self._run(self._dial(link))
 
     def disconnect(self, member: Member) -> None:
@@ -182,7 +191,7 @@ class Lanes:
         """Connect the link, retrying until it succeeds or the link is dropped."""
         assert link.member is not None, "only known addresses are dialled"
         target = Identity(*link.peer, link.member.incarnation)
-        while self._runs() and self.links.get(link.peer) is link and link.protocol is None:
+        while not self._owner.is_stopped and self.links.get(link.peer) is link and link.protocol is None:
             try:
                 await self._sockets.connect(lambda: self._protocol(target), link.member.host, link.member.port)
                 return
@@ -217,7 +226,7 @@ class Lanes:
             self._drop(link, "replaced by another incarnation")
             link = None
         if link is None:
-            link = self.links[other.peer] = PeerLink(other, member)
+            link = self.links[other.peer] = PeerLink(other, member, self._ack_every_ms)
         if link.protocol is not None:
             self._owners.pop(link.protocol, None)
             link.protocol.abort("replaced by a newer connection")
@@ -234,32 +243,48 @@ class Lanes:
             return  # a newer connection has replaced this one
         peer = link.peer
         self._dirty[peer] = link
-        for place, body in enumerate(bodies):
-            began_ns = perf_counter_ns()
-            if self.turn_ns is not None:
-                if self._turn_ends_ns is None:
-                    self._turn_ends_ns = began_ns + self.turn_ns
-                    self._loop.call_soon(self._end_turn)
-                elif began_ns > self._turn_ends_ns:
+        first_ns = 0  # when the first message of this read began to be processed
+        try:
+            for place, body in enumerate(bodies):
+                began_ns = perf_counter_ns()
+                if self._turn_ends_ns is not None and began_ns > self._turn_ends_ns:
                     self._wait(protocol, bodies[place:])
-                    return
-            message = link.lane.receive(body)
-            if message is not None:
-                event = Received(peer, decode_message(message))
-                self._dispatch(event, perf_counter_ns() - began_ns)
+                    break
+                message = link.lane.receive(body)
+                if message is None:
+                    continue
+                first_ns = first_ns or began_ns
+                if self._turn_ends_ns is None and self.turn_ns is not None:
+                    self._turn_ends_ns = began_ns + self.turn_ns
+                # The NamedTuple constructor takes twice as long as tuple.__new__.
+                event = tuple.__new__(Received, (peer, decode_message(message)))
+                decoded_ns = perf_counter_ns()
+                self._owner.handle(event, decoded_ns, decoded_ns - began_ns)
                 if self._owners.get(protocol) is not link:
-                    return  # handling the message closed this lane
-        self.see_flushed()
+                    break  # handling the message closed this lane
+        finally:
+            if first_ns:
+                self._owner.input_ended(first_ns)
+        if self._flushing:
+            self.see_flushed()
+
+    def end_turn(self) -> None:
+        """Renew the time budget for received messages. The shell calls this with each end-of-input event (Drained)."""
+        self._turn_ends_ns = None
 
     def _wait(self, protocol: LaneProtocol, bodies: list[bytes]) -> None:
         """Postpone these received frames to a later event loop iteration, and pause their socket until then."""
         assert protocol not in self._waiting, "read while it waits"
         protocol.pause()
         self._waiting[protocol] = bodies
+        if not self._is_continuing:
+            self._is_continuing = True
+            self._loop.call_soon(self._continue)
 
-    def _end_turn(self) -> None:
+    def _continue(self) -> None:
         """Process the frames postponed by the last loop iteration, and resume reading the sockets that caught up."""
-        self._turn_ends_ns = None
+        self._is_continuing = False
+        self.end_turn()
         while self._waiting:
             protocol = next(iter(self._waiting))
             self._frames(protocol, self._waiting.pop(protocol))
@@ -271,7 +296,7 @@ class Lanes:
         self._waiting.pop(protocol, None)  # unacknowledged, so the peer will retransmit them
         link = self._owners.pop(protocol, None)
         if link is None:
-            if self._runs():
+            if not self._owner.is_stopped:
                 self._redial_unconnected(reason)
             return
         link.protocol = None
@@ -281,7 +306,7 @@ class Lanes:
             self.links.pop(link.peer, None)
             return
         self._dispatch(LaneDown(link.peer))
-        if link.member is not None and self._runs():
+        if link.member is not None and not self._owner.is_stopped:
             link.dialling = self._run(self._dial_later(link))
 
     def _redial_unconnected(self, reason: str) -> None:

@@ -3,7 +3,7 @@
 All input of one loop iteration (a turn) is dispatched immediately, followed by a Drained event. The output is then
 flushed with one write per peer. Batches therefore grow with the load and need no timer; only small messages from many
 clients are delayed (`listener/gathering.py`). Lane messages are limited to TURN_NS per turn, so that ticks and
-heartbeats stay on time.
+heartbeats stay on time. A process that was idle ends its turn as soon as it has handled a small read from a lane.
 
 A state machine that raises an exception is never used again: the shell logs the error and calls `failed`.
 
@@ -77,6 +77,15 @@ from cluster.wire.codec import encode_message
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
 """If the last timer tick is older than this, the next client event triggers a tick without waiting for the timer."""
+IDLE_NS = 200_000
+"""A process counts as idle if input arrives at least this long after its last end-of-input event (Drained)."""
+BRIEF_NS = 1_000_000
+"""Input that takes longer than this to handle counts against the turn's time budget, even in an idle process."""
+ACK_EVERY_MS = 200
+ACKS_PER_REPORT = 5
+"""A busy lane is acknowledged every ACK_EVERY_MS, but at least ACKS_PER_REPORT times per metric report, because each
+acknowledgement provides one sample of the lane's backlog.
+"""
 YIELD_NS_MOST = 10_000_000
 """Background work pauses longer between its steps when the CPU is contended, by at most this much."""
 
@@ -141,14 +150,15 @@ class Shell:
         self._postponed: list[Instruction] = []
         self._filter_worker = FilterWorker(self.post)
         self._loop = asyncio.get_running_loop()
-        self.lanes = Lanes(own, secret, dispatch=self.dispatch, runs=lambda: not self._stopped, turn_ns=turn_ns)
+        ack_every_ms = 0 if measures is None else min(ACK_EVERY_MS, measures.interval_ms // ACKS_PER_REPORT)
+        self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self._drain_due = False
-        self._drain_began_ns = 0
+        self._drain_began_ns = self._drain_ended_ns = 0
         self._ticked_ns = perf_counter_ns()
         self._resting = False
         self._waited_ns = 0
-        self._stopped = False
+        self.is_stopped = False
         self._ticker: asyncio.TimerHandle | None = None
 
     # Lifecycle ---------------------------------------------------------------------------------------------------
@@ -170,7 +180,7 @@ class Shell:
     def post(self, event: Event) -> None:
         """Schedule an event for dispatch on the event loop. Thread-safe."""
         with contextlib.suppress(RuntimeError):  # the event loop is closed
-            self._loop.call_soon_threadsafe(self.dispatch, event)
+            self._loop.call_soon_threadsafe(self._dispatch_posted, event)
 
     def stored(self, upto: int) -> None:
         """Report that the session store's write batches up to `upto` are durable. Thread-safe."""
@@ -196,7 +206,7 @@ class Shell:
     async def stop(self) -> None:
         """Flush the pending output, then close every port, peer link and file."""
         self._flush()
-        self._stopped = True
+        self.is_stopped = True
         if self._ticker is not None:
             self._ticker.cancel()
         self.clients.close()
@@ -214,15 +224,20 @@ class Shell:
 
     # Events and instructions -------------------------------------------------------------------------------------
 
-    def dispatch(self, event: Event, decoding_ns: int = 0) -> None:
-        """Pass one event to the state machine, execute its instructions, and schedule the end-of-input event (Drained).
+    def dispatch(self, event: Event) -> None:
+        """Handle one event, and schedule the end-of-input event (Drained)."""
+        self.handle(event, perf_counter_ns())
+        self._drain_soon()
+
+    def handle(self, event: Event, began_ns: int, decoding_ns: int = 0) -> None:
+        """Pass one event to the state machine and execute its instructions. The caller must then call `input_ended`.
 
         Args:
+            began_ns: The current value of `perf_counter_ns`.
             decoding_ns: The time spent decoding the event, for the metrics.
         """
-        if self._stopped or self.handler is None:
+        if self.is_stopped or self.handler is None:
             return
-        began_ns = perf_counter_ns()
         try:
             instructions = self.handler.handle(event)
             if instructions:
@@ -232,7 +247,22 @@ class Shell:
             return
         if self.measures is not None:
             self.measures.took(event, time.time_ns() // 1000, perf_counter_ns() - began_ns, decoding_ns)
-        self._drain_soon()
+
+    def input_ended(self, began_ns: int) -> None:
+        """Arrange for the end-of-input event (Drained), after handling events that arrived together at `began_ns`.
+
+        An idle process is unlikely to have more input, so after brief work it dispatches Drained at once, which saves a
+        callback. Do not call this method while instructions are being executed.
+        """
+        if self._drain_due or began_ns - self._drain_ended_ns < IDLE_NS or perf_counter_ns() - began_ns > BRIEF_NS:
+            self._drain_soon()
+        else:
+            self._drain()
+
+    def _dispatch_posted(self, event: Event) -> None:
+        began_ns = perf_counter_ns()
+        self.handle(event, began_ns)
+        self.input_ended(began_ns)
 
     def _dispatch_of_client(self, event: Event) -> None:
         """Pass a client socket's event to the state machine, followed by a timer tick if one is overdue.
@@ -241,7 +271,7 @@ class Shell:
         heartbeats, and the coordinator would declare this process dead.
         """
         self.dispatch(event)
-        if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS and self._ticker is not None and not self._stopped:
+        if perf_counter_ns() - self._ticked_ns > TICK_OVERDUE_NS and self._ticker is not None and not self.is_stopped:
             self._ticker.cancel()
             self._tick()
             self._drain()
@@ -253,17 +283,21 @@ class Shell:
 
     def _drain(self) -> None:
         self._drain_due = False
-        if self._stopped or self.handler is None:
+        self.lanes.end_turn()
+        if self.is_stopped or self.handler is None:
             return
         began_ns = self._drain_began_ns = perf_counter_ns()
         try:
-            self._execute(self.handler.handle(RESTING if self._resting else DRAINED))
+            instructions = self.handler.handle(RESTING if self._resting else DRAINED)
+            if instructions:
+                self._execute(instructions)
         except Exception as error:
             self._fail(error)
             return
         self._flush()
+        self._drain_ended_ns = perf_counter_ns()
         if self.measures is not None:
-            self.measures.worked(perf_counter_ns() - began_ns)
+            self.measures.worked(self._drain_ended_ns - began_ns)
 
     def _rest(self) -> None:
         """Pause background work for as long as its last step took, plus the recent time spent waiting for a core.
@@ -281,7 +315,7 @@ class Shell:
 
     def _fail(self, error: BaseException) -> None:
         log.error("%s has failed", self._own.peer, exc_info=error)
-        self._stopped = True
+        self.is_stopped = True
         self._failed(error)
 
     def _execute(self, instructions: Iterable[Instruction]) -> None:
@@ -304,6 +338,9 @@ class Shell:
 
     def _execute_other(self, instruction: Instruction) -> None:
         match instruction:
+            case Store():  # first, because it is the most frequent
+                assert self.session_writer is not None, "only connection points store sessions"
+                self.session_writer.write(instruction)
             case CloseClient(connection):
                 self.clients.end(connection)
             case PauseClient(connection):
@@ -332,9 +369,6 @@ class Shell:
                 self._filter_worker.parse(user, task)
             case Log(text):
                 log.warning("%s: %s", self._own.peer, text)
-            case Store():
-                assert self.session_writer is not None, "only connection points store sessions"
-                self.session_writer.write(instruction)
             case AppendOutput() | NameOutputClients() | ReadOutput() | SealOutput() | AdoptOutput():
                 assert self.output is not None, "only exit points write an output"
                 self.output.perform(instruction)
@@ -362,11 +396,11 @@ class Shell:
             self._loop.call_later(RETRY_S, self._execute_postponed)
 
     def _execute_postponed(self) -> None:
-        if self._stopped:
+        if self.is_stopped:
             return
         postponed, self._postponed = self._postponed, []
         self.act(lambda: postponed)
-        if not self._postponed and not self._stopped:
+        if not self._postponed and not self.is_stopped:
             self.disk_wait.end()
 
     def _tick(self) -> None:
@@ -374,11 +408,14 @@ class Shell:
         now_ms = time.monotonic_ns() // 1_000_000
         if self.measures is not None and self.measures.due(now_ms):
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
-        self.dispatch(Tick(now_ms))
+        self.handle(Tick(now_ms), perf_counter_ns())
         self.lanes.tick(now_ms)
-        self._flush()
+        if self._drain_due:
+            self._flush()
+        else:
+            self._drain()
         self.lanes.see_flushed()
-        if not self._stopped:
+        if not self.is_stopped:
             self._ticker = self._loop.call_later(TICK_S, self._tick)
 
     def _flush(self) -> None:

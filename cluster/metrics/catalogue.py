@@ -287,7 +287,8 @@ DELAYS = (
     _histogram(
         "notification_delay",
         CONNECTION_POINT,
-        "Latency of each notification, from accepting the publication to queueing it for the subscriber.",
+        "Latency of each notification, from reading the publication from its socket to queueing it for the subscriber. "
+        "A device's message can wait unread for up to `flow.gather_ms` before that.",
         _us(DELAY_BUCKETS_MS),
     ),
     _histogram(
@@ -333,7 +334,7 @@ LOAD = (
     _gauge(
         "lane_backlog_messages",
         _ALL,
-        "Unacknowledged messages sent to the slices of another layer. Acknowledgements can lag by up to 50 ms.",
+        "Unacknowledged messages sent to the slices of another layer. Acknowledgements can lag by up to 250 ms.",
         {to: f"{key}_messages" for to, key in TO_LAYERS.items()},
         label="to",
     ),

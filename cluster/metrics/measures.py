@@ -33,7 +33,7 @@ class Measures:
     """Collects the load and latency metrics of one broker process, which reports them every `interval_ms`."""
 
     def __init__(self, layer: str, interval_ms: int) -> None:
-        self._interval_ms = interval_ms
+        self.interval_ms = interval_ms
         self._reported_ms: int | None = None
         self._delay, self._age, self._match, self._subscribe_ack = (
             Histogram(metric.buckets) if layer in metric.layers else None
@@ -124,7 +124,7 @@ class Measures:
 
     def due(self, now_ms: int) -> bool:
         """Return whether the next metric report is due."""
-        return self._reported_ms is None or now_ms - self._reported_ms >= self._interval_ms
+        return self._reported_ms is None or now_ms - self._reported_ms >= self.interval_ms
 
     # Reports
 

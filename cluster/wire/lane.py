@@ -11,7 +11,8 @@ A frame is a little-endian uint32 length, a kind byte, a uint64, and the message
     ACK   upto      all messages up to this number were handled
 
 A window limits the unacknowledged messages and bytes, and further messages wait in a backlog. The receiver acknowledges
-after an eighth of the window, or at the next tick.
+after an eighth of the window, or at the next tick. While messages keep arriving, the acknowledgements of ticks can be
+spaced further apart (`ack_every_ms`), because each one wakes the sender.
 
 Fencing: the handshake, which the shell performs, names the incarnations (as in Birman's work) of both processes. A
 `Lane` serves one pair of incarnations, so messages from before a restart never reach the new process.
@@ -44,6 +45,8 @@ class Lane:
     Args:
         resend_ms: The retransmission timeout while connected. Use None on a lossless transport such as TCP, where
             retransmitting would only add to a slow peer's load.
+        ack_every_ms: The minimum interval between the acknowledgements that `tick` sends. It does not apply if no
+            message has arrived since the previous tick.
     """
 
     def __init__(
@@ -52,6 +55,7 @@ class Lane:
         window_messages: int = WINDOW_MESSAGES,
         window_bytes: int = WINDOW_BYTES,
         resend_ms: int | None = None,
+        ack_every_ms: int = 0,
     ) -> None:
         assert window_messages >= 1, "a lane without a window"
         assert window_bytes >= 1, "a lane without a window"
@@ -60,6 +64,7 @@ class Lane:
         self._ack_after_messages = window_messages // 8
         self._ack_after_bytes = window_bytes // 8
         self._resend_ms = resend_ms
+        self._ack_every_ms = ack_every_ms
         self.connected = False
         # Send side: sequence numbers up to `_acknowledged` are confirmed, then come `_flight` and `_backlog`.
         self._acknowledged = 0
@@ -74,6 +79,8 @@ class Lane:
         self._received = 0
         self._ack_sent = 0
         self._bytes_since_ack = 0
+        self._received_at_tick = 0
+        self._ack_due_ms = 0
         self.duplicates = 0
         self.resent = 0
 
@@ -207,11 +214,14 @@ class Lane:
         self._out.append(_frame_start(HEADER_BYTES, ACK, self._received))
 
     def tick(self, now_ms: int) -> None:
-        """Send any pending acknowledgement, and retransmit if `resend_ms` has elapsed without progress."""
+        """Send an acknowledgement if one is due, and retransmit if `resend_ms` has elapsed without progress."""
         if not self.connected:
             return
         if self._ack_sent < self._received:
-            self._send_ack()
+            if now_ms >= self._ack_due_ms or self._received == self._received_at_tick:
+                self._ack_due_ms = now_ms + self._ack_every_ms
+                self._send_ack()
+            self._received_at_tick = self._received
         if self._resend_ms is not None and self._flight:
             if self._progress_ms is None:
                 self._progress_ms = now_ms

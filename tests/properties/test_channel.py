@@ -260,3 +260,18 @@ def test_a_peer_that_has_lost_what_it_acknowledged_is_refused() -> None:
     one.disconnect()
     with pytest.raises(CodecError):
         one.connect(0)
+
+
+def test_a_steady_stream_is_acknowledged_less_often_and_its_end_promptly() -> None:
+    one, other = pair(ack_every_ms=200)
+    acknowledged_ms = []
+    for now_ms in range(0, 1000, 50):
+        if now_ms <= 450:
+            one.send(b"m")
+            other.receive(bodies(one)[0])
+        other.tick(now_ms)
+        for body in bodies(other):
+            one.receive(body)
+            acknowledged_ms.append(now_ms)
+    assert acknowledged_ms == [0, 200, 400, 500]
+    assert one.held_bytes == 0

@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+import pytest
+
+from actors.runtime import shell
 from actors.runtime.lanes import PeerLink
 from cluster.messages import (
     ACCESS_POINT,
     EXIT_POINT,
     MATCHER,
+    Again,
     Delivered,
     Drained,
     Event,
@@ -184,3 +188,41 @@ async def test_who_judges_others_by_their_silence_takes_all_that_has_come() -> N
         send_all(other, one)
         await story.until(ACCESS_POINT)
         assert story.turns() == [COUNT]
+
+
+@pytest.mark.parametrize(("is_idle", "is_brief"), [(True, True), (True, False), (False, True)])
+@conversation
+async def test_only_a_busy_process_waits_for_more_input_after_a_read(is_idle, is_brief, monkeypatch) -> None:
+    async with actors((MATCHER, 1), (ACCESS_POINT, 1)) as (one, other):
+        await other.connect(one)
+        await one.script.until(LaneUp(other.peer))
+        monkeypatch.setattr(shell, "IDLE_NS", 0 if is_idle else 1 << 62)
+        monkeypatch.setattr(shell, "BRIEF_NS", 1 << 62 if is_brief else 0)
+        seen: asyncio.Future[tuple[str, int]] = asyncio.Future()
+
+        def each(number: int) -> None:
+            if number == COUNT - 1:
+                asyncio.get_running_loop().call_soon(lambda: seen.set_result(story.told[-1]))
+
+        story = Story(one, None, each)
+        send_all(other, one)
+        assert await seen == (("", DRAINED) if is_idle and is_brief else (ACCESS_POINT, COUNT - 1))
+        assert story.turns() == [COUNT]
+
+
+@conversation
+async def test_ticks_add_no_rounds_to_a_state_machine_that_asks_for_one_in_each_iteration() -> None:
+    async with actors((MATCHER, 1)) as (one,):
+        events: list[Event] = []
+
+        def handle(event: Event) -> list[Instruction]:
+            events.append(event)
+            return [Again()] if isinstance(event, Drained) else []
+
+        one.script.handle = handle  # type: ignore[method-assign]
+        while sum(isinstance(event, Tick) for event in events) < 3:
+            await asyncio.sleep(0)
+        events.clear()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert sum(isinstance(event, Drained) for event in events) == 10
