@@ -26,7 +26,6 @@ from cluster.messages import (
     MATCHER,
     Connect,
     Disconnect,
-    Drained,
     Event,
     Flushed,
     Gone,
@@ -60,8 +59,8 @@ DOWNSTREAM = {
 }
 """The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
-OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire})
-"""The membership messages, which `Role` handles in addition to or instead of the layer's state machine."""
+OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
+"""The messages and events that `Role` handles in addition to or instead of the layer's state machine."""
 
 
 class Machine(Protocol):
@@ -115,16 +114,18 @@ class Role:
         self._left = False
 
     def handle(self, event: Event) -> list[Instruction]:
-        if isinstance(event, Received):
-            # Fast path for data messages, which avoids the match statement below.
-            if type(event.message) not in OF_MEMBERSHIP:
-                return self.machine.handle(event)
-            if isinstance(event.message, Gone):
-                return [Disconnect(event.message.member)]
+        if type(event.message if type(event) is Received else event) not in OF_MEMBERSHIP:
+            return self.machine.handle(event)  # the data path avoids the slow match statement below
+        if isinstance(event, Received) and isinstance(event.message, Gone):
+            return [Disconnect(event.message.member)]
         out = self.machine.handle(event)
-        if isinstance(event, Drained):
-            return out
         match event:
+            case Tick(now_ms) if self._joined:
+                if self._reported_ms is None or now_ms - self._reported_ms >= self._heartbeat_ms:
+                    self._reported_ms = now_ms
+                    out = [*out, Send(COORDINATOR_PEER, Heartbeat(self.machine.gauges()))]
+                if self.measures is not None and self.measures.due(now_ms):
+                    out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
             case LaneUp(peer):
                 self._up.add(peer)
                 if peer == COORDINATOR_PEER:
@@ -153,12 +154,6 @@ class Role:
             case Flushed():
                 self._left = True
                 return [*out, Send(COORDINATOR_PEER, Left())]
-            case Tick(now_ms) if self._joined:
-                if self._reported_ms is None or now_ms - self._reported_ms >= self._heartbeat_ms:
-                    self._reported_ms = now_ms
-                    out = [*out, Send(COORDINATOR_PEER, Heartbeat(self.machine.gauges()))]
-                if self.measures is not None and self.measures.due(now_ms):
-                    out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
             case _:
                 pass
         return out

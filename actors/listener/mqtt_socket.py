@@ -86,7 +86,7 @@ class MqttSocket(ClientSocket):
             self._web.send(b"".join(data))
             self._answer()
         else:
-            super().write(data)
+            ClientSocket.write(self, data)  # `super()` takes as long as the rest of this method
 
     def close(self) -> None:
         """Close the connection once the write buffer is flushed. Over WebSocket, send a close frame first."""

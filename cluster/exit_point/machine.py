@@ -139,7 +139,8 @@ class ExitPoint:
         elif isinstance(event, Drained):
             if self._handover is not None and self._handover.step(self._out):
                 self._out.append(Again())
-            self._send_acknowledgements()
+            if self._settlement.acknowledgements:
+                self._send_acknowledgements()
         elif isinstance(event, Stored | NotStored | OutputMarks | OutputSealed | OutputState):
             self._about_output(event)
         out, self._out = self._out, []

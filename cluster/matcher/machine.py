@@ -128,18 +128,15 @@ class Matcher:
     def handle(self, event: Event) -> list[Instruction]:
         if type(event) is Received and type(batch := event.message) is Batch:  # hot, and class patterns are slow
             return self._match(event.peer, batch) if batch.epoch >= self._recovered else []
-        match event:
-            case Received(peer, message):
-                self._received(peer, message)
-            case Drained(rested):
-                if rested:
-                    self._step()
-            case Tick():
-                self.recent_attributes.tick()
-                if self._transfer is None and not self._leftovers.urgent:
-                    self._sweep(TICK_ENTRIES)
-            case _:
-                pass
+        if type(event) is Drained:
+            if event.rested:
+                self._step()
+        elif type(event) is Received:
+            self._received(event.peer, event.message)
+        elif type(event) is Tick:
+            self.recent_attributes.tick()
+            if self._transfer is None and not self._leftovers.urgent:
+                self._sweep(TICK_ENTRIES)
         out, self._out = self._out, []
         return out
 

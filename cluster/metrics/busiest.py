@@ -21,6 +21,8 @@ from cluster.wire.columns import Column
 
 SAMPLE = 64
 """How many matches (hits) are sampled from each batch of publications, at about 0.1 microseconds each."""
+COUNTED_TOGETHER = 256
+"""Samples are counted once there are this many, because the fixed cost of counting dominates for small batches."""
 HALF_SAMPLES = 1 << 13
 """All counts are halved after this many sampled matches, which keeps them few enough to scan in a millisecond."""
 SEEN_LEAST = 4
@@ -33,6 +35,7 @@ class Busiest:
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
+        self._uncounted: list[int] = []
         self._total = 0
         self._batches = 0
 
@@ -44,9 +47,14 @@ class Busiest:
         self._batches += 1
         step = -(-count // SAMPLE)
         # Vary the start offset per batch, so that periodic patterns in the publications do not bias the sample.
-        seen = hits[self._batches * 7919 % step :: step].tolist()
-        self._counts.update(seen)
-        self._total += len(seen)
+        self._uncounted += hits[self._batches * 7919 % step :: step].tolist()
+        if len(self._uncounted) >= COUNTED_TOGETHER:
+            self._count()
+
+    def _count(self) -> None:
+        self._counts.update(self._uncounted)
+        self._total += len(self._uncounted)
+        self._uncounted.clear()
         if self._total >= 2 * HALF_SAMPLES:
             self._fade()
 
@@ -57,6 +65,7 @@ class Busiest:
 
     def top(self) -> list[tuple[int, int]]:
         """Return (subscription, share of all matches in parts per million) for the busiest ones, busiest first."""
+        self._count()
         total = max(self._total, 1)
         often = Counter({subscription: count for subscription, count in self._counts.items() if count >= SEEN_LEAST})
         return [(subscription, count * MILLION // total) for subscription, count in often.most_common(REPORTED)]

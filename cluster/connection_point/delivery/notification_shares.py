@@ -7,6 +7,7 @@ with numpy, for all sessions at once. Most messages are small and are split in p
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import repeat
 
 import numpy as np
 
@@ -27,7 +28,7 @@ SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """Yield each session's notifications, in order. `names` has (publisher, instance, time) per publication batch."""
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
-    if notifications == sessions * (len(message.run) // 4):
+    if sessions and notifications == sessions * (len(message.run) // 4):
         return _whole(message, names)
     if notifications >= max(MANY, MANY_EACH * sessions):
         return _many(message, names)
@@ -36,24 +37,30 @@ def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
 
 def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """Split a message in which every session matches every publication, reusing the message's columns."""
-    size = len(message.run)
-    used, chosen = list(range(len(names))), range(size // 4)
-    if len(message.sessions) == 4:
-        hits = message.matches, message.numbers
-        whole = Chunk(names, message.run, message.sequence, message.lengths, *hits, message.payload)
-        yield int.from_bytes(message.sessions, "little"), whole, used, chosen
-        return
-    has_single_hits = len(message.numbers) == len(message.matches)
-    begin = first = 0
+    sessions = memoryview(message.sessions).cast("I")
+    count, size = len(sessions), len(message.run)
+    matches, numbers = message.matches[:size], message.numbers[: len(message.numbers) // count]
+    chunks: Iterator[Chunk]
+    if matches * count == message.matches and numbers * count == message.numbers:
+        chunks = repeat(Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload))
+    else:
+        chunks = _whole_chunks(message, names)
+    return zip(sessions, chunks, repeat(list(range(len(names)))), repeat(range(size // 4)), strict=False)
+
+
+def _whole_chunks(message: Deliver, names: Names) -> Iterator[Chunk]:
+    """Yield each session's chunk for `_whole`. Neighbours with equal subscription numbers share a chunk."""
+    size, has_single_hits = len(message.run), len(message.numbers) == len(message.matches)
+    first = 0
     chunk: Chunk | None = None
-    for number in unpack(UINT32, message.sessions):
+    for begin in range(0, len(message.matches), size):
         matches = message.matches[begin : begin + size]
         last = first + (size if has_single_hits else 4 * sum(unpack(UINT32, matches)))
         numbers = message.numbers[first:last]
         if chunk is None or numbers != chunk.numbers or matches != chunk.matches:
             chunk = Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload)
-        yield number, chunk, used, chosen
-        begin, first = begin + size, last
+        yield chunk
+        first = last
 
 
 def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:

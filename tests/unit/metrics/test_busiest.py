@@ -58,7 +58,7 @@ def test_the_sample_is_bounded_in_work_and_in_memory() -> None:
     busiest = Busiest()
     hits = np.arange(1_000_000, dtype=U64)
     busiest.sample(hits)
-    assert sum(busiest._counts.values()) <= SAMPLE
+    assert 0 < len(busiest._uncounted) <= SAMPLE
     rng = np.random.default_rng(3)
     for _ in range(2 * HALF_SAMPLES // 63 + 10):
         busiest.sample(rng.integers(0, 1 << 60, 1000).astype(U64))
