@@ -197,6 +197,7 @@ def test_a_role_that_is_killed_is_brought_back_and_told_of(small: Up) -> None:
     wait_for(lambda: "kittiwake: recovered matcher 0 in" in small.stderr, "`up` says nothing of it")
     assert small.stdout.splitlines() == small.endpoints
     said = small.stderr.partition("\noutput:\n  path: output\n")[2].splitlines()  # the lines after startup
+    said = [line for line in said if ": client '" not in line]  # an earlier test's client was disconnected
     assert [line.partition(" 0")[0] for line in said] == ["kittiwake: lost matcher", "kittiwake: recovered matcher"]
 
 
