@@ -66,6 +66,7 @@ from cluster.wire.frames import (
     Bye,
     ClientFrame,
     Done,
+    Dropped,
     Goodbye,
     Held,
     Hello,
@@ -398,6 +399,8 @@ class MqttConnection:
             self._subscribing.refused(frame)
         elif isinstance(frame, Skipped):
             self._delivering.skipped(frame)
+        elif isinstance(frame, Dropped) and frame.reason != "closed":  # MQTT has no packet that reports a loss
+            self.link.log("messages dropped", f"{frame.notifications} did not fit in the client's queue")
         elif isinstance(frame, KeptIdentifiers):
             self._identifiers = frame
             self._subscribing.closed = dict.fromkeys(frame.closed)

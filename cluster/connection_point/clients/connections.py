@@ -66,7 +66,7 @@ class Connections:
         self._report_deferred = report_deferred
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
-        """Connections that have not logged in yet, oldest first."""
+        """Connections that are not authenticated yet, oldest first."""
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
@@ -176,7 +176,7 @@ class Connections:
 
     def closed(self, connection: Connection) -> None:
         """Remove a connection that the client has closed. Closing before the login counts as a failure."""
-        if connection.number in self._waiting and connection.asked is None:
+        if connection.number in self._waiting:
             self._admission.fail(self._clock.now_ms, self._out)
         self.remove(connection)
 
@@ -188,7 +188,7 @@ class Connections:
         self._gone(connection)
 
     def logged_in(self, connection: Connection) -> None:
-        """Stop counting the connection among those that await their login."""
+        """Stop counting an authenticated connection towards `client_limits.waiting_clients`."""
         self._waiting.pop(connection.number, None)
 
     # Time ---------------------------------------------------------------------------------------------------------

@@ -135,6 +135,7 @@ class Login:
             if self._resident_sessions.find(hello.client_id) is None:
                 # Another connection point may store the session.
                 connection.asked = hello
+                self._connections.logged_in(connection)  # so that the sockets of a reconnect storm do not evict it
                 self._ask(connection.number, hello)
                 return
         self.open(connection, hello)
