@@ -39,7 +39,9 @@ def test_a_login_is_welcomed_with_the_limits_in_force() -> None:
     edge.say(connection, hello("lab"))
     limits = (10_000, 8, 400, 4096, 256, 65_536, 3)
     assert edge.heard(connection) == [
-        frames.Welcome(frames.VERSION, 1 << 20, *limits, judges=True, replaces=True, context={}, defines=True)
+        frames.Welcome(
+            frames.VERSION, 1 << 20, *limits, judges=True, replaces=True, context={}, defines=True, retires=True
+        )
     ]
     assert edge.to_peers() == [(COORDINATOR_PEER, SessionOpened("lab", edge.key(connection), 5))]
     assert connection not in edge.closed
