@@ -321,6 +321,7 @@ class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
     The request applies to the subscription `number`, else to the condition `name`, else to all rules in the cluster.
     """
     number: int | None = None
+    """For `retire`: the subscription in whose rule the device is retired."""
 
 
 class EmitState(Frame, frozen=True, array_like=True, tag=13, gc=False):
