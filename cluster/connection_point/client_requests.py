@@ -109,14 +109,14 @@ class ClientRequests:
     def _request(self, connection: Connection, session: Session, frame: frames.ClientFrame) -> None:
         parts = self._parts
         match frame:
-            case frames.SetAside():
-                connection.allowance -= CHANGE_US + MOVE_US * parts.durable_sessions.set_aside(session, frame)
             case frames.Subscribe() if parts.condition_requests.refuses_shared(connection, session):
                 connection.allowance -= CHANGE_US
             case frames.Subscribe():
                 cost = parts.subscription_intake.subscribe(session, frame)
                 connection.allowance -= parts.filter_parsing.allowance_cost(cost)
                 parts.filter_work.spend(connection, cost)
+            case frames.SetAside():
+                connection.allowance -= CHANGE_US + MOVE_US * parts.durable_sessions.set_aside(session, frame)
             case frames.Unsubscribe():
                 connection.allowance -= CHANGE_US
                 parts.subscription_intake.unsubscribe(session, frame)

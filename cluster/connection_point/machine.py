@@ -180,7 +180,8 @@ class ConnectionPoint:
                 parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
             ):
                 self._out.append(Again())  # the flush has freed credit or queued work after the round ended
-        parts.forwarder.send_changes()
+        if parts.forwarder.has_changes and not self._turns.has_more():
+            parts.forwarder.send_changes()
         return self._out.take()
 
     def _connected(self, event: ClientConnected) -> None:
@@ -212,7 +213,7 @@ class ConnectionPoint:
         parts.takeovers.step()
         self._conditions.step()
         self._turns.next_round()
-        parts.forwarder.send_all()
+        parts.forwarder.end_round()
         parts.session_receiver.step()
         parts.initial_delivery.find()
         parts.notification_writer.flush()
@@ -232,6 +233,7 @@ class ConnectionPoint:
         if self._membership.view is not None and self._membership.slot not in self._membership.view.connection_points:
             self.parts.run_tokens.hurry()
             self._end_round()  # include the batches of the current round
+            self.parts.forwarder.send_changes()
             self._out.append(Flush())
 
     def _tick(self, now_ms: int) -> None:

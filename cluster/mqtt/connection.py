@@ -387,9 +387,9 @@ class MqttConnection:
             self._delivering.notify(frame)
         elif type(frame) is Acknowledged:
             self._publishing.acknowledged(frame)
-        elif isinstance(frame, NotifyValid):
+        elif type(frame) is NotifyValid:
             self._delivering.notify_valid(frame)
-        elif isinstance(frame, Done):
+        elif type(frame) is Done:
             self._publishing.done(frame.request, has_deleted=frame.has_deleted)
             self._subscribing.done(frame.request, frame.warning)
             self._exchanges.stored(frame.request)
@@ -420,7 +420,7 @@ class MqttConnection:
             self.link.end(Reason.USE_ANOTHER_SERVER, "this connection point is about to leave")
         elif isinstance(frame, Bye):
             self._bye(frame)
-        if self._is_idle:
+        if self._is_idle or type(frame) is NotifyValid:  # retained messages unblock no waiting packet
             self._exchanges.flush()
         else:
             self._work()

@@ -18,7 +18,7 @@ from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, PlainQos1, Properties, PublishPacket
 from cluster.mqtt.payloads import message_of
-from cluster.mqtt.plain_delivery import PlainPackets, plain_packets
+from cluster.mqtt.plain_delivery import PlainPackets, plain_packets, retained_packets
 from cluster.mqtt.rule_results import result_content, result_topic, skip_notice
 from cluster.mqtt.subscribing import MqttSubscription, Subscribing
 from cluster.mqtt.topics import BROKER_TOPICS, is_reserved, is_topic, topic_matches, topic_of_client
@@ -86,6 +86,15 @@ class Delivering:
 
     def notify_valid(self, frame: NotifyValid) -> None:
         """Deliver the retained messages for a new subscription."""
+        plain = self._exchanges.takes_plain and retained_packets(frame, self._subscribing, self._link)
+        if plain:
+            self._exchanges.send_plain((1,) * len(plain), b"".join(plain))
+        else:
+            self._send_retained(frame)
+        if frame.last:
+            self._subscribing.given(frame.number)
+
+    def _send_retained(self, frame: NotifyValid) -> None:
         at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
@@ -96,8 +105,6 @@ class Delivering:
             packets = self._packets(publisher, time_us, attributes, (frame.number,), GIVEN, facts)
             self._exchanges.send(1, packets)
             at += length
-        if frame.last:
-            self._subscribing.given(frame.number)
 
     def skipped(self, frame: Skipped) -> None:
         """Deliver a notice about the readings that a subscription's rule has skipped, with QoS 0."""

@@ -278,7 +278,10 @@ class Exchanges:
             self._link.to_broker.append(Settle(struct.pack(f"<{len(done)}Q", *done), b""))
         elif done:
             self._consumed += len(done)
-            self._link.to_broker.append(Consumed(self._consumed))
+            frames = self._link.to_broker
+            if frames and type(frames[-1]) is Consumed:
+                frames.pop()  # the count is cumulative
+            frames.append(Consumed(self._consumed))
         while self._freed:
             self._record(self._freed.pop(), None)
 

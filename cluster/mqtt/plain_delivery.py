@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from functools import lru_cache
 from itertools import accumulate
-from typing import Final, TypedDict
+from typing import Final, TypedDict, cast
 from zlib import crc32
 
 import msgspec
@@ -24,6 +24,7 @@ from cluster.mqtt.topics import is_topic, topic_matches
 from cluster.wire.codec import decode
 from cluster.wire.columns import UINT32, pack, unpack
 from cluster.wire.content import CONTENT, CONTINUED, PLAIN_HEADS
+from cluster.wire.frames import NotifyValid
 from cluster.wire.results import SHARED_ATTRIBUTE
 
 PLAIN_BYTES: Final = (1 << 14) - 1
@@ -45,6 +46,7 @@ _FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
 }
 """The first byte of an outgoing PUBLISH, by subscription options and then by the message's QoS and retain flag."""
 
+_RETAINED_QOS_0 = b"\x31"
 _CACHED_TOPIC_LENGTH = 256
 _array_head = struct.Struct(">BI").pack
 _ARRAY = 0xDD
@@ -96,6 +98,20 @@ def plain_packets(
         return _packets(payload, numbers, link.limit, _form(int.from_bytes(numbers, "little"), subscribing, link))
     forms = [_form(number, subscribing, link) for number in set(unpack(UINT32, numbers))]
     return _packets(payload, numbers, link.limit, *forms)
+
+
+def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLink) -> list[bytes]:
+    """Encode a new subscription's retained messages. Return no packets unless all are plain and have QoS 0."""
+    held = subscribing.by_number.get(frame.number)
+    if held is None or not frame.runs:
+        return []
+    for _, _, time_us in frame.runs:
+        if time_us > held.since_us > 0:
+            return []  # published after subscribing, so the message does not get the retain flag
+    numbers = frame.number.to_bytes(4, "little") * (len(frame.lengths) // 4)
+    plain = _packets(frame.payload, numbers, link.limit, _form(frame.number, subscribing, link))
+    packets = cast("list[bytes]", plain.packets) if plain.joined else []
+    return [_RETAINED_QOS_0 + packet[1:] for packet in packets]
 
 
 @lru_cache(maxsize=8)

@@ -1,7 +1,8 @@
 """Batches publications and subscription changes into messages for the access points, preserving their order.
 
-Publications are buffered until the end of the round, and changes until the end of the event, so thousands of new
-subscriptions need only a few dozen messages. Adding one kind first flushes the other kind for the same access point.
+Publications are buffered until the end of the round. Changes are buffered until the end of the event or, while clients
+have queued frames, for a few rounds, so thousands of new subscriptions need only a few dozen messages. Adding one kind
+first flushes the other kind for the same access point.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send,
 MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
 """Limits on one message to an access point: its changes and its bytes. Each is about 10 ms of a matcher's work."""
+CHANGE_ROUNDS = 4
+"""While clients have queued frames, one message carries the subscription changes of up to this many rounds."""
 
 Taken = tuple[Run, bytes, bytes, int]
 """One Publish frame as forwarded: its header (run), lengths and payload, and the payload's original size."""
@@ -26,9 +29,14 @@ class Forwarder:
         self._out = out
         self._publications: defaultdict[Peer, list[Taken]] = defaultdict(list)
         self._changes: dict[Peer, list[SubscriptionChange]] = {}
+        self._change_rounds = 0
 
     def __bool__(self) -> bool:
         return bool(self._publications or self._changes)
+
+    @property
+    def has_changes(self) -> bool:
+        return bool(self._changes)
 
     def publish(self, access_point: Peer, taken: Taken) -> None:
         """Buffer publications for an access point."""
@@ -48,12 +56,21 @@ class Forwarder:
 
     def send_changes(self) -> None:
         """Flush all buffered subscription changes."""
+        self._change_rounds = 0
         while self._changes:
             self._send_changes(next(iter(self._changes)))
 
     def send_all(self) -> None:
         """Flush all buffers."""
         self.send_changes()
+        self.end_round()
+
+    def end_round(self) -> None:
+        """Flush the publications, and the subscription changes if they have waited for CHANGE_ROUNDS rounds."""
+        if self._changes:
+            self._change_rounds += 1
+            if self._change_rounds >= CHANGE_ROUNDS:
+                self.send_changes()
         while self._publications:
             self._send_publications(next(iter(self._publications)))
 

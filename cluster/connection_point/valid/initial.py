@@ -237,13 +237,11 @@ def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:
 def frame_of(number: int, publications: list[ValidPublication], *, last: bool) -> NotifyValid:
     """Build the frame that delivers retained publications to the subscription with this number."""
     runs: dict[tuple[str, int, int], int] = {}
-    run = [runs.setdefault((one.publisher, one.instance, one.time_us), len(runs)) for one in publications]
-    return NotifyValid(
-        number,
-        last,
-        list(runs),
-        columns.pack(columns.UINT32, run),
-        columns.pack(columns.UINT64, [one.sequence for one in publications]),
-        columns.pack(columns.UINT32, [len(one.payload) for one in publications]),
-        b"".join([one.payload for one in publications]),
-    )
+    run = sequence = lengths = b""  # a frame has a few hundred publications at most, and usually one
+    payloads = []
+    for one in publications:
+        run += runs.setdefault((one.publisher, one.instance, one.time_us), len(runs)).to_bytes(4, "little")
+        sequence += one.sequence.to_bytes(8, "little")
+        lengths += len(one.payload).to_bytes(4, "little")
+        payloads.append(one.payload)
+    return NotifyValid(number, last, list(runs), run, sequence, lengths, b"".join(payloads))
