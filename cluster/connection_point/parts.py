@@ -249,5 +249,13 @@ class Parts:
             self.fold_moves,
         )
         self.notification_intake = NotificationIntake(
-            clock, table, counters, watermarks, journal, run_tokens, folds, self.notification_writer
+            clock,
+            table,
+            counters,
+            watermarks,
+            journal,
+            run_tokens,
+            folds,
+            self.notification_writer,
+            config.folding.keys,
         )

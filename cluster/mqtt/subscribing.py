@@ -204,7 +204,7 @@ class Subscribing:
     def _explain(self, answer: _Answer, outcome: str, text: str, reason: str) -> None:
         """Log a refusal or warning about one topic filter. The first one also becomes the SUBACK's reason string."""
         self._link.log(outcome, f"{text[:100]!r}: {reason}")
-        answer.explanation = answer.explanation or f"{text}: {reason}"
+        answer.explanation = answer.explanation or f"{text[:200]}: {reason}"
 
     def _read(self, text: str, properties: Properties, limits: FilterLimits | None = None) -> TopicSubscription:
         settings = self._settings

@@ -404,6 +404,17 @@ def test_what_fits_in_flight_meets_no_policy() -> None:
         assert not outbox.overflowed
 
 
+def test_the_bursts_of_many_subscriptions_raise_the_limits_by_a_bounded_amount() -> None:
+    outbox = small()
+    for number in range(300):
+        outbox.set_policy(number, Policy("drop_oldest"))
+        chunk = chunk_of([Item(0, 10 * number + place, (number,), b"\x80", {}) for place in range(10)])
+        outbox.allow_burst(number, chunk)
+        outbox.push(chunk)
+        outbox.settle()
+    assert 10_000 < outbox.queued_bytes <= 50_000
+
+
 def small(*, queue_messages: int = 3, window: int = 1) -> Outbox:
     """Return an outbox whose window is used up."""
     outbox = Outbox(

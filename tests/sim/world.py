@@ -773,7 +773,7 @@ class World:
                 if session.folds:
                     continue  # rules may emit any number of results at once
                 require(
-                    outbox.queued <= flow.queue_messages + unacknowledged,
+                    outbox.queued <= outbox.message_limit + unacknowledged,
                     f"{session.client_id} at {peer}: {outbox.queued} queued, {unacknowledged} unacknowledged",
                 )
                 flying = outbox.flight.sent - outbox.flight.consumed

@@ -6,8 +6,18 @@ import pytest
 
 from cluster.config import Flow
 from cluster.connection_point.valid import search
+from cluster.matcher.machine import Matcher
 from cluster.messages import ClientConnected
-from cluster.mqtt.packets import ConnectPacket, Properties, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt import delivering
+from cluster.mqtt.packets import (
+    ConnectPacket,
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    SubackPacket,
+    SubscribePacket,
+    TopicRequest,
+)
 from tests.unit.mqtt.test_many_devices import Fleet
 
 SERVER = 9
@@ -19,13 +29,13 @@ def retain(fleet, topics, payload=b"1", **properties):
     fleet.settle()
 
 
-def subscribe(fleet, topics, expiry_s=0):
+def subscribe(fleet, topics, expiry_s=0, qos=0):
     """Connect the client SERVER, subscribe, and return the retained messages that it receives."""
     fleet.assembly.feed(fleet.peer, ClientConnected(SERVER, protocol="mqtt"))
     login = ConnectPacket(version=5, client_id="server", properties=Properties(session_expiry_interval=expiry_s))
     fleet.send({SERVER: login})
     fleet.settle()
-    fleet.send({SERVER: SubscribePacket(1, tuple(TopicRequest(topic, 0) for topic in topics))})
+    fleet.send({SERVER: SubscribePacket(1, tuple(TopicRequest(topic, qos) for topic in topics))})
     fleet.settle()
     return {packet.topic: packet.payload for packet in fleet.got(SERVER)}
 
@@ -59,12 +69,55 @@ def test_a_retained_message_with_a_long_expiry_replaces_the_old_one():
     assert subscribe(fleet, ["a"]) == {"a": b"new"}
 
 
-def test_a_rule_reports_more_keys_at_once_than_the_queue_holds():
+def test_the_refusal_of_a_long_topic_filter_keeps_its_reason():
+    fleet = Fleet(1)
+    subscribe(fleet, [f"#?name == '{'x' * 9000}'"])
+    assert "more than 8192" in fleet.got(SERVER, SubackPacket)[0].properties.reason_string
+
+
+def test_a_long_subscribe_reaches_the_matchers_in_few_messages(monkeypatch):
+    fleet = Fleet(1)
+    sizes, original = [], Matcher._apply_changes
+    monkeypatch.setattr(Matcher, "_apply_changes", lambda *all: sizes.append(len(all[2].changes)) or original(*all))
+    subscribe(fleet, [f"house/{number}/state" for number in range(600)])
+    assert sum(sizes) == 600
+    assert len(sizes) <= 12
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_the_fast_encoder_builds_the_same_retained_messages(qos, monkeypatch):
+    def received():
+        fleet = Fleet(2)
+        for number, payload in enumerate([b"ON", b"x" * 200, b"x" * 20_000, b"\xff", "ñ".encode()]):
+            fleet.send({1: PublishPacket(f"a/{number}", payload, qos, True, packet_id=qos)})
+        retain(fleet, ["b/x/1", "b/y/x/1", "$own"])
+        retain(fleet, ["c"], content_type="text/plain")
+        fleet.wait(50)
+        for topics in [*(f"a/{number}" for number in range(5)), "a/0", "+/x/#", "$own", "c", "#", "where/*/b/#"]:
+            request = TopicRequest(topics, 1)
+            fleet.send({2: SubscribePacket(1, (request,), Properties(subscription_identifier=(7,)))})
+            fleet.settle()
+        return fleet.got(2)
+
+    fast = received()
+    monkeypatch.setattr(delivering, "retained_packets", lambda *_: [])
+    assert fast == received()
+    assert [packet.retain for packet in fast] == [True] * 19
+
+
+@pytest.mark.parametrize("option", ["", " shared"])
+def test_a_rule_reports_more_keys_at_once_than_the_queue_holds(option):
     fleet = Fleet(1, Flow(queue_messages=100))
-    subscribe(fleet, ["where/* then show mean(x) every 1s per topic/k/+"])
+    subscribe(fleet, [f"where/* then show mean(x) every 1s per topic{option}/k/+"], qos=1)
     for number in range(1300):
         fleet.send({1: PublishPacket(f"k/{number}", b'{"x": 1}')})
         fleet.settle()
     fleet.wait(6000)
+    acknowledged = 0
+    while packets := fleet.got(SERVER)[acknowledged:]:
+        acknowledged += len(packets)
+        for packet in packets:
+            fleet.send({SERVER: PubackPacket(packet.packet_id)})
+        fleet.settle()
     assert len(fleet.got(SERVER)) == 1300
     assert fleet.gauges()["dropped"] == 0

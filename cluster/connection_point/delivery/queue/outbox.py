@@ -67,6 +67,11 @@ _NEWEST: Final = -1
 _BLOCK: Final = 0
 _DISCONNECT: Final = 1
 
+BURST_TIMES = 5
+"""Bursts of rule results can raise a queue's limit in bytes to this many times the configured limit."""
+_PUBLISHED: Final = -1
+"""The key of the burst allowance for conditions and shared rules, in place of a subscription number."""
+
 RUN_NAME_BYTES = 160
 """The maximum bytes that the origin of a publication batch (publisher, instance, time) takes in a frame."""
 
@@ -101,9 +106,8 @@ class Outbox(SessionQueue):
     ) -> None:
         self._queue_messages = queue_messages
         self._queue_bytes = queue_bytes
-        self._bursts: dict[int, tuple[int, int]] | None = (
-            None  # by subscription, what `allow_burst` added to the limits
-        )
+        self._limits = queue_messages, queue_bytes  # without the allowances for bursts
+        self._bursts: dict[int, tuple[int, int]] | None = None  # the allowances (messages, bytes) by subscription
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self._pushed = Position(0)
@@ -174,13 +178,33 @@ class Outbox(SessionQueue):
     def allow_burst(self, number: int, chunk: Chunk) -> None:
         """Raise the limits until the queue is empty, so that results that a rule emits at once cannot overflow it.
 
-        Only a subscription's largest burst counts, and the limits on rule state bound its size.
+        Only a subscription's largest burst counts.
         """
-        bursts = self._bursts = self._bursts or {}
-        messages, size = bursts.get(number, (0, 0))
-        bursts[number] = max(messages, len(chunk)), max(size, chunk.size)
-        self._queue_messages += bursts[number][0] - messages
-        self._queue_bytes += bursts[number][1] - size
+        messages, size = (self._bursts or {}).get(number, (0, 0))
+        self._raise_limits(number, max(len(chunk) - messages, 0), max(chunk.size - size, 0))
+
+    def allow_published_burst(self, chunk: Chunk, most: int) -> None:
+        """Raise the limits for up to `most` results of conditions and shared rules, whose bursts arrive in batches.
+
+        A client whose subscriptions all block needs no allowance, because its full queue slows the rule down.
+        """
+        if not self._only_block and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
+            self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
+
+    @property
+    def message_limit(self) -> int:
+        """The maximum number of queued notifications, including the allowances for bursts."""
+        return self._queue_messages
+
+    def _raise_limits(self, number: int, messages: int, size: int) -> None:
+        available = BURST_TIMES * self._limits[1] - self._queue_bytes
+        if available > 0:
+            size = min(size, available)
+            bursts = self._bursts = self._bursts or {}
+            former_messages, former_size = bursts.get(number, (0, 0))
+            bursts[number] = former_messages + messages, former_size + size
+            self._queue_messages += messages
+            self._queue_bytes += size
 
     def _fits(self) -> bool:
         """Return whether the whole queue, including newly pushed notifications, is within the limits."""
@@ -210,8 +234,7 @@ class Outbox(SessionQueue):
         elif self._beyond:
             self._advance()
         if self._bursts and not self._messages:
-            self._queue_messages -= sum(messages for messages, _ in self._bursts.values())
-            self._queue_bytes -= sum(size for _, size in self._bursts.values())
+            self._queue_messages, self._queue_bytes = self._limits
             self._bursts = None
         return self.drops.take_counts()
 
