@@ -85,6 +85,7 @@ def test_aiomqtt(ports: list[int]) -> None:
     asyncio.run(talk())
 
 
+@pytest.mark.slow
 def test_the_benchmark_of_retained_topics() -> None:
     small = ["--retained", "200", "--subscriptions", "40", "--devices", "10", "--runs", "1", "--connection-points", "2"]
     results = json.loads(printed([sys.executable, "-m", "bench.devices.retained", *small, "--json"]))["kittiwake"]

@@ -56,8 +56,14 @@ def test_filters_and_columns_reach_the_source(
     assert chosen.where("slot = 3 or offset < 10").count() == 310
 
 
-def test_our_filter_is_the_matchers(spark: SparkSession, log: Path) -> None:
-    text = "no2 > 40 and station in ('Retiro', 'Sanchinarro') and counter != 9007199254740993"
+@pytest.mark.parametrize(
+    "text",
+    [
+        "no2 > 40 and station in ('Retiro', 'Sanchinarro') and counter != 9007199254740993",
+        "within(lat, lon, (40.4, -3.8), (40.4, -3.6), (40.46, -3.6))",
+    ],
+)
+def test_our_filter_is_the_matchers(spark: SparkSession, log: Path, text: str) -> None:
     rows = collected(ours(spark, log, filter=text))
     assert rows == [row for row in collected(ours(spark, log)) if parse(text).matches(attributes_of(row.asDict()))]
     assert 0 < len(rows) < 400

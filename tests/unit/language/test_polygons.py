@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 
@@ -14,7 +15,9 @@ from cluster import F, FilterError, parse
 from cluster.folding.subscription import read_subscription
 from cluster.language import DEFAULT_LIMITS, as_filter
 from cluster.language.filter import read_filter
+from cluster.messages import COORDINATOR_PEER, Died, Peer
 from cluster.testing import LocalCluster
+from tests.unit.conditions.helpers import take
 from tests.unit.conversation import conversation
 
 TRIANGLE = "within(lat, lon, (40, -4), (41, -4), (41, -3))"
@@ -85,3 +88,31 @@ async def test_subscriptions_rules_permissions_and_contexts_agree():
         for stream in streams:
             assert [(await anext(stream)).attributes["n"] for _ in range(3)] == [1, 3, 5]
         assert [(await anext(rule)).what for _ in range(3)] == ["entered", "left", "entered"]
+
+
+@pytest.mark.parametrize("crashed", ["matcher", "connection_point"])
+@conversation
+async def test_polygons_outlast_scaling_and_a_crash(crashed):
+    large, small = (as_filter(F.within_polygon(F.lat, F.lon, circle(vertices))).text for vertices in (1000, 90))
+    outside = {"lat": 40.5, "lon": -3.95}  # in the bounding boxes of all areas
+    async with LocalCluster() as local, local.connect("ana", durable=True) as ana, local.connect("bo") as bo:
+        await ana.set_context(area="POLYGON ((0 0, 1 0, 0 1, 0 0))")
+        await bo.define("zone", f"{small} then only n >= 0")
+        texts = (large, "within(lat, lon, $area)", f"{small} then only n >= 0 shared", "condition == 'zone'")
+        streams = [await ana.subscribe(text) for text in texts]
+        await ana.set_context(area="POLYGON ((-4 41, -3 41, -3 40, -4 41))")
+
+        async def check(n):
+            await bo.publish_many([outside | {"n": n + 100}, INSIDE | {"n": n}])
+            for stream in streams:
+                assert [one.attributes["n"] for one in await take(stream, 1)] == [n]
+
+        await check(0)
+        await local.admin.scale(matchers=3, connection_points=2)
+        await check(1)
+        peer, assembly = Peer(crashed, 0), local._assembly
+        incarnation = assembly.incarnations[peer]
+        local._stop(peer, incarnation)
+        assembly.feed(COORDINATOR_PEER, Died(peer, incarnation, "killed"))
+        await asyncio.sleep(0)
+        await check(2)
