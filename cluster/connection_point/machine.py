@@ -180,7 +180,7 @@ class ConnectionPoint:
                 parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
             ):
                 self._out.append(Again())  # the flush has freed credit or queued work after the round ended
-        if parts.forwarder.has_changes and not self._turns.has_more():
+        if parts.forwarder.has_changes and not self._turns.has_one_busy_client():
             parts.forwarder.send_changes()
         return self._out.take()
 

@@ -167,6 +167,10 @@ class Turns:
             for connection in self._behind.values()
         )
 
+    def has_one_busy_client(self) -> bool:
+        """Return whether only one client has queued frames, and the next round can handle them."""
+        return len(self._behind) == 1 and self.has_more()
+
     def unpark(self) -> None:
         """Retry the connections blocked on filter parsing, after a Tick or a result from the worker."""
         self._behind |= self._parked

@@ -1,8 +1,8 @@
 """Batches publications and subscription changes into messages for the access points, preserving their order.
 
-Publications are buffered until the end of the round. Changes are buffered until the end of the event or, while clients
-have queued frames, for a few rounds, so thousands of new subscriptions need only a few dozen messages. Adding one kind
-first flushes the other kind for the same access point.
+Publications are buffered until the end of the round. Changes are buffered until the end of the event or, while a single
+client has queued frames, for a few rounds, so thousands of new subscriptions need only a few dozen messages. Adding
+one kind first flushes the other kind for the same access point.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
 """Limits on one message to an access point: its changes and its bytes. Each is about 10 ms of a matcher's work."""
 CHANGE_ROUNDS = 4
-"""While clients have queued frames, one message carries the subscription changes of up to this many rounds."""
+"""While a single client has queued frames, one message carries the subscription changes of up to this many rounds."""
 
 Taken = tuple[Run, bytes, bytes, int]
 """One Publish frame as forwarded: its header (run), lengths and payload, and the payload's original size."""
