@@ -81,6 +81,7 @@ def test_an_indexed_search_equals_a_scan(seed, monkeypatch):
     rng = random.Random(seed)
     monkeypatch.setattr(search, "SORTED_MAX", rng.choice((0, 3, 1000)))
     monkeypatch.setattr(index, "FEW", 2)
+    monkeypatch.setattr(index, "UNION_MAX", 1000 if seed % 2 else 5)
     store, model = ValidPublications(ValidSettings(), lambda _: None), {}
     for turn in range(200):
         for _ in range(3 if turn else 60):
@@ -130,6 +131,13 @@ def test_a_search_evaluates_little_more_than_its_matches(town, topics, condition
     found, work = pages(town, parse(f"({text_of(filter_of_topics(topics))}) and ({condition})"), most=100)
     assert len(found) == matches
     assert work <= matches + 5
+
+
+def test_the_pages_of_a_large_result_do_not_each_merge_all_candidates(town, monkeypatch):
+    monkeypatch.setattr(index, "UNION_MAX", 500)
+    found, work = pages(town, parse(text_of(filter_of_topics("+/state/#"))), most=10)
+    assert len(found) == 1001
+    assert work <= len(town)
 
 
 def test_equality_on_another_attribute_scans_only_once(town):

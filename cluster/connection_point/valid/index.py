@@ -36,6 +36,8 @@ UNUSED_MS = 60_000
 """An attribute's index may be replaced by another attribute's once no search has used it for this long."""
 FEW = 32
 """Evaluating a filter on this many candidates is too cheap to justify another attribute index."""
+UNION_MAX = 10_000
+"""Larger postings are not merged. Each page of a search repeats the merge, so one scan of the store is cheaper."""
 
 _NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1
 _NONE: Set[Key] = frozenset()
@@ -132,7 +134,7 @@ class ValidIndex:
                 clauses.append(clause)
         if len(clauses) == 1:
             return clauses[0]
-        if sum(len(clause[0]) for clause in clauses) > 2 * self._count:
+        if sum(len(clause[0]) for clause in clauses) > min(2 * self._count, UNION_MAX):
             return None
         union: set[Key] = set()
         for clause in clauses:
@@ -167,7 +169,7 @@ class ValidIndex:
             self._build(unindexed, now_ms)
         clause = [alternatives[0] for alternatives in tests if len(alternatives) == 1]
         # A union is a copy, which pays off only for the most selective test.
-        if tests and len(tests[0]) != 1 and 2 * fewest <= self._count:
+        if tests and len(tests[0]) != 1 and fewest <= min(self._count // 2, UNION_MAX):
             clause.insert(0, set[Key]().union(*tests[0]))
         return clause or None
 
