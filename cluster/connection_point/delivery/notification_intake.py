@@ -131,7 +131,7 @@ class NotificationIntake:
     def _filter(self, session: Session, chunk: Chunk, any_results: bool) -> Chunk:
         """Return the notifications that the session may receive and still wants."""
         subscriptions = session.subscriptions
-        if subscriptions.closed_any and len(chunk):
+        if subscriptions.closed_any and chunk.run:
             chunk = chunk.only(subscriptions.live)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)

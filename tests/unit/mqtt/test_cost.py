@@ -9,7 +9,15 @@ import pytest
 
 import cluster
 from cluster.messages import ClientConnected, Store
-from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.packets import (
+    ConnectPacket,
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    SubscribePacket,
+    TopicRequest,
+    UnsubscribePacket,
+)
 from tests.unit.mqtt.test_many_devices import Fleet
 
 SOURCE = str(Path(cluster.__file__).parent)
@@ -78,12 +86,17 @@ def test_calls_per_reading_in_a_batch_of_devices():
     assert len(fleet.got(0)) == 1300
 
 
-def test_calls_per_subscriber_of_one_message():
+@pytest.mark.parametrize("has_unsubscribed", [False, True])
+def test_calls_per_subscriber_of_one_message(has_unsubscribed):
     fleet = Fleet(200)
+    if has_unsubscribed:
+        for packet in SubscribePacket(1, (TopicRequest("other", 0),)), UnsubscribePacket(2, ("other",)):
+            fleet.send(dict.fromkeys(range(1, 201), packet))
+            fleet.wait(200)
     fleet.send({number: SubscribePacket(1, (TopicRequest("#", 0),)) for number in range(1, 201)})
     fleet.wait(200)
     publish(fleet, [1])
-    assert calls_of(lambda: publish(fleet, [1])) <= 200 * 14
+    assert calls_of(lambda: publish(fleet, [1])) <= 200 * (13 + has_unsubscribed)
     assert {len(fleet.got(number)) for number in range(201)} == {2}
 
 

@@ -11,6 +11,9 @@ from cluster.wire import columns
 from cluster.wire.columns import U32, UINT32, Column
 from cluster.wire.frames import Facts, Notify
 
+FEW_MATCHES = 32
+"""Up to this many matches, a loop checks them faster than numpy does."""
+
 
 class Chunk(msgspec.Struct, frozen=True, gc=False):
     """A batch of one client's notifications, in the column layout of the Notify frame.
@@ -71,6 +74,8 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
     def only(self, live: Column) -> Chunk:
         """Remove the matches of closed subscriptions. `live` is a mask by subscription number."""
+        if len(self.numbers) <= 4 * FEW_MATCHES and all(map(live.item, memoryview(self.numbers).cast("I"))):
+            return self
         return self.with_hits(live[columns.u32(self.numbers)])
 
     def with_hits(self, kept: Column) -> Chunk:
