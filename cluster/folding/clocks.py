@@ -16,6 +16,8 @@ JITTER_US = 5 * SECOND
 """How much the latency of a device's readings may vary before the variation counts as a change of its clock."""
 CONFIRMED_US = 30 * SECOND
 """How long a device must keep to an implausible clock before the key adopts that clock."""
+EVEN_INTERVALS = 4
+"""The number of about equal intervals after which a key's readings count as evenly spaced."""
 STEP_US = SECOND
 """A correction of the broker's wall clock beyond this size is a step. The grace period absorbs smaller ones."""
 
@@ -45,6 +47,11 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
     """The uncorrected timestamp and the rule time of the first in a series of implausible readings."""
     gap: tuple[int, int] | None = None
     """The start and length of a gap in the key's timestamps that an outage or a clock step explains."""
+    interval_us: int = 0
+    intervals: int = 0
+    """How many consecutive intervals, up to the newest timestamp, were about as long as `interval_us`."""
+    uneven_us: int = -(1 << 62)
+    """The latest timestamp before which a reading may be missing, because the spacing of the timestamps changed."""
 
     @property
     def excused_us(self) -> int:
@@ -55,16 +62,25 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         """Return the timestamp that a reading should have if it arrives at the rule time `now_us`."""
         return self.newest_us + max(now_us - self.arrived_us, 0)
 
-    def corrected_us(self, own_us: int, expected_us: int) -> int:
-        """Return a timestamp with the key's correction, unless the device's clock is right again."""
+    def corrected_us(self, own_us: int, expected_us: int, wall_us: int) -> int:
+        """Return a timestamp with the key's correction, unless the device's or the broker's clock is right again."""
         shifted_us = own_us + self.shift_us
-        return shifted_us if abs(shifted_us - expected_us) < abs(own_us - expected_us) else own_us
+        if self.is_live and own_us > shifted_us and abs(own_us - wall_us) <= JITTER_US:
+            return own_us
+        if abs(shifted_us - expected_us) < abs(own_us - expected_us):
+            return shifted_us
+        is_backfill = self.newest_us < shifted_us < expected_us and abs(own_us - expected_us) > JITTER_US
+        return shifted_us if is_backfill else own_us
 
-    def confirms(self, own_us: int, now_us: int) -> bool:
-        """Record an implausible timestamp. Return whether it continues a series that shows a running or unset clock."""
+    def confirms(self, own_us: int, now_us: int, *, may_stand: bool) -> bool:
+        """Record an implausible timestamp, and return whether it continues a series that shows a wrong clock.
+
+        Args:
+            may_stand: Whether a repeated timestamp shows a stopped clock, rather than a duplicated old reading.
+        """
         if self.suspect is not None:
             advanced_us, elapsed_us = own_us - self.suspect[0], now_us - self.suspect[1]
-            if abs(advanced_us - elapsed_us) <= JITTER_US or (not advanced_us and own_us < EARLIEST_US):
+            if abs(advanced_us - elapsed_us) <= max(JITTER_US, elapsed_us // 10) or (may_stand and not advanced_us):
                 return elapsed_us >= CONFIRMED_US
         self.suspect = own_us, now_us
         return False
@@ -72,10 +88,26 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
     def advance(self, own_us: int, now_us: int) -> None:
         """Make `own_us`, which arrived at the rule time `now_us`, the key's newest timestamp."""
         elapsed_us = now_us - self.arrived_us
-        self.is_live = self.origin == OWN and abs(own_us - self.newest_us - elapsed_us) < min(
-            elapsed_us // 2, JITTER_US
-        )
-        self.newest_us, self.arrived_us, self.origin = own_us, max(now_us, self.arrived_us), OWN
+        error_us = abs(own_us - self.newest_us - elapsed_us)
+        self.is_live = error_us < JITTER_US and error_us < elapsed_us // 2 and self.origin == OWN
+        self.newest_us, self.origin = own_us, OWN
+        if elapsed_us > 0:
+            self.arrived_us = now_us
+
+    def note_spacing(self, own_us: int) -> None:
+        """Compare a reading's distance from the newest timestamp with the key's earlier intervals."""
+        interval_us = own_us - self.newest_us
+        if interval_us <= 0:
+            self.intervals, self.uneven_us = 0, self.newest_us
+        elif self.intervals and 4 * abs(interval_us - self.interval_us) <= self.interval_us:
+            self.intervals += 1
+        else:
+            self.uneven_us = own_us if self.intervals else self.uneven_us
+            self.interval_us, self.intervals = interval_us, 1
+
+    def is_complete(self, watermark_us: int) -> bool:
+        """Return whether the readings after the watermark are evenly spaced, so that none of them seems missing."""
+        return self.intervals >= EVEN_INTERVALS and self.uneven_us <= max(watermark_us, self.done_us)
 
     def fire_until_us(self, at_us: int) -> int:
         """Return the time up to which timers fire before a reading at `at_us`. Later timers fall into the excused gap,

@@ -7,6 +7,9 @@ A key's results depend only on that key's readings and on elapsed time. Its *wat
 Timers fire, and buffered readings are processed in time order, when the watermark reaches them. The watermark is not
 monotonic: after a silence, a backfill takes it back to the backfilled readings. The key's processed time is monotonic.
 
+A long `late` would delay every alarm by as much. So an alarm does not wait for a key whose readings are evenly spaced:
+such a key has no gap that a late reading could fill.
+
 The hard case is a timestamp far from the expected one, which may be a backfill, a replay, one corrupt reading or a
 reset clock. Such a reading is skipped if it is too old or in the future. If the following readings agree with it and
 advance in real time, the device's clock has been set, and the key continues with a correction. docs/reference/
@@ -25,7 +28,7 @@ import msgspec
 from cluster.folding.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN, KeyClock
 from cluster.folding.keys import Key
 from cluster.folding.lexer import SECOND
-from cluster.folding.needs import SKEW_US, reach_us
+from cluster.folding.needs import SKEW_US, combines_devices, reach_us
 from cluster.folding.query import Query
 from cluster.folding.rows import Arrival, RuleResult, seconds_text, size_of
 from cluster.folding.skips import value_text
@@ -37,7 +40,9 @@ FARTHEST_S = 10**10
 """The largest distance from 1970 at which a timestamp is valid (317 years)."""
 LIVE_US = 86_400 * SECOND
 """A key whose time is further than this behind the broker's is taken for a replay, unless it advances in real time."""
-CLOCK_SIZE, BUFFERED_SIZE = 450, 120
+LEAP_US = 2 * 366 * 86_400 * SECOND
+"""A timestamp this far from its key's time is corrupt, unless the broker's clock or the next reading supports it."""
+CLOCK_SIZE, BUFFERED_SIZE = 500, 120
 """Estimated memory in bytes of a key's clock, and of a reading's entry in the key's buffer."""
 
 Buffered = tuple[int, str, int, int, Arrival, bool]
@@ -67,6 +72,8 @@ class EventTime:
         self._is_stateless = query.rule == "only" and self._reach_us == NEVER
         self._buffers = query.ordered or (self._late_us > 0 and not (self._is_periodic and self._reach_us))
         self._watches_gaps = query.rule in ("when", "silent")
+        is_alarm = self._watches_gaps or query.rule == "only"
+        self._trusts_spacing = self._buffers and is_alarm and not query.ordered and not combines_devices(query)
         self.clocks: dict[Key, KeyClock] = {}
         self._waiting: dict[Key, list[Buffered]] = {}
         self._spare: OrderedDict[Key, None] = OrderedDict()
@@ -103,14 +110,17 @@ class EventTime:
     def _place(self, clock: KeyClock, own_us: int, attributes: dict[str, Any], now_us: int, wall_us: int) -> int | None:
         """Return a reading's time on its key's timeline, or None after counting the reading as skipped."""
         expected_us = wall_us if clock.origin == ASSUMED else clock.expected_us(now_us) + clock.excused_us
-        at_us = clock.corrected_us(own_us, expected_us) if clock.shift_us else own_us
+        at_us = clock.corrected_us(own_us, expected_us, wall_us) if clock.shift_us else own_us
         is_future = at_us > max(wall_us, expected_us) + SKEW_US
         is_stale = (self._rule.period_end(at_us) - 1 if self._is_periodic else at_us) < clock.done_us
         if is_future or (is_stale and not self._is_stateless):
-            is_implausible = is_future or at_us < clock.newest_us - self._late_us or self._is_periodic
-            if is_implausible and clock.confirms(own_us, now_us):
+            is_back = at_us <= clock.newest_us if self._is_periodic else at_us < clock.newest_us - self._late_us
+            may_stand = is_future or own_us < max(EARLIEST_US, expected_us - LEAP_US)
+            if (is_future or is_back) and clock.confirms(own_us, now_us, may_stand=may_stand):
                 clock.shift_us, clock.suspect = expected_us - own_us, None
                 return expected_us
+            if not (is_future or is_back) and self._trusts_spacing:
+                clock.note_spacing(at_us)
             if is_future:
                 reason, problem = "future", f"{seconds_text(at_us - wall_us)} ahead of the broker's clock"
             elif self._is_periodic:
@@ -121,6 +131,11 @@ class EventTime:
             else:
                 return at_us
             self._table.skips.add(reason, f"{value_text(self._attribute, attributes)}, {problem}")
+            return None
+        is_leap = EARLIEST_US <= expected_us < at_us - LEAP_US and at_us < wall_us - LIVE_US
+        if is_leap and (clock.suspect is None or abs(own_us - clock.suspect[0]) > LEAP_US):
+            clock.suspect = own_us, now_us
+            self._table.skips.add("future", f"{value_text(self._attribute, attributes)}, years after its key's time")
             return None
         clock.shift_us, clock.suspect = at_us - own_us, None
         return at_us
@@ -147,6 +162,8 @@ class EventTime:
                 clock.gap = clock.newest_us, leap_us
                 if key in self._table.rows and self._rule.postpone(self._table.rows[key], leap_us):
                     self._table.rewrite(key)
+        if self._trusts_spacing and clock.origin == OWN:
+            clock.note_spacing(at_us)
         if clock.origin != OWN or at_us > clock.newest_us:
             clock.advance(at_us, now_us)
         elif at_us == clock.newest_us:
@@ -175,7 +192,10 @@ class EventTime:
             results += self._apply(key, clock, at_us, arrival, attributes, at_us < watermark_us, is_usable)
         else:
             self.buffer(key, at_us, arrival, is_usable)
-            if not self._is_ordered and (self._is_stateless or (is_newest and self._is_urgent(key, attributes))):
+            if not self._is_ordered and (
+                self._is_stateless
+                or (is_newest and (clock.is_complete(watermark_us) or self._is_urgent(key, attributes)))
+            ):
                 results += self._advance(key, clock, at_us)
         results += self._advance(key, clock, watermark_us)
         if key in self._waiting and self._table.buffer_overflows(self.buffered(key)):

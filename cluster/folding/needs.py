@@ -168,10 +168,23 @@ def reach_us(query: Query) -> int:
     if query.rule == "only" and not is_stateful(query.only):
         return NEVER
     reaches = [node.span if isinstance(node.span, int) else SKEW_US for node in aggregates]
-    joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(query)) > 1
-    if joins or query.latest is not None or any(isinstance(node, HowMany) for node in nodes):
+    if _joins_devices(query):
         reaches.append(SKEW_US)
     return min(reaches, default=0)
+
+
+def _joins_devices(query: Query) -> bool:
+    nodes = list(walk(*expressions_of(query)))
+    joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(query)) > 1
+    return joins or query.latest is not None or any(isinstance(node, HowMany) for node in nodes)
+
+
+def combines_devices(query: Query) -> bool:
+    """Return whether the rule's text suggests that several devices send the readings of one key."""
+    parts = () if query.per is None else query.per.parts
+    if not parts or any(isinstance(part, GridCell) for part in parts):
+        return True
+    return _joins_devices(query) or any(isinstance(node, Selected) for node in walk(*expressions_of(query)))
 
 
 def alarms_on_absence(query: Query) -> bool:

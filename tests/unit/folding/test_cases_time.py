@@ -32,6 +32,7 @@ def unset(readings, booted_s):
     return stamped(readings, -MIDNIGHT_S - booted_s)
 
 
+YEAR_S = 365 * 86_400
 WARM = "when temp > 8 lasting 1m per k at time"
 NEAR = "when near(lat, lon, 40.4, -3.7, 200) per k at time late 15m"
 SPELLINGS = {
@@ -142,6 +143,70 @@ CASES = (
         "when temp > 8 lasting 1m silent 30s per k at time",
         stamped([*every(20, 0, 80, 4), *every(20, 100, 180)], spell=lambda _: MIDNIGHT_S),
         "entered 160",
+    ),
+    Case("evenly spaced readings do not wait for late", WARM + " late 1d", stamped(every(10, 10, 80)), "entered 70"),
+    Case(
+        "a gap in evenly spaced readings waits for the backfill",
+        WARM + " late 1d",
+        [*stamped([*every(10, 10, 50), *every(10, 70, 130)]), *with_times([(60, 4)], 135)],
+        "entered 130",
+        end_s=90_000,
+    ),
+    Case(
+        "readings stop waiting when a gap is older than late",
+        WARM + " late 2m",
+        stamped([*every(20, 0, 80, 4), *every(20, 120, 200, 4), *every(20, 220, 280)]),
+        "entered 280",
+    ),
+    Case(
+        "a backfill keeps the correction of a clock in local time",
+        "when temp > 8 lasting 30m per k at time",
+        [*stamped(every(300, 0, 600, 4), 3600), *stamped(every(300, 900, 7800), 3600, arriving_s=7900)],
+        "entered 2700",
+    ),
+    Case(
+        "a clock that is ahead is adopted although the latency varies",
+        "when temp > 8 per k at time",
+        [*stamped(every(1, 0, 0, 4), 3600), *stamped(every(1, 600, 600), 3600, arriving_s=620)],
+        "entered 620",
+    ),
+    *(
+        Case(
+            f"a clock that is stuck {years} years off is adopted",
+            "when temp > 8 per k at time",
+            [
+                *stamped(every(1, 0, 0, 4)),
+                *stamped(every(20, 20, 80), spell=lambda _, y=years: MIDNIGHT_S + y * YEAR_S),
+            ],
+            "entered 60",
+        )
+        for years in (10, -26)
+    ),
+    Case(
+        "the correction ends when the broker's clock is set right",
+        "when temp > 8 per k at time",
+        [*stamped([*every(20, 0, 120, 4), *every(20, 140, 160)], 3600), ClockStep(90, 3600)],
+        "entered 3740",
+    ),
+    Case(
+        "a backfill in real time is no clock that was set back",
+        "show sum(temp) every 5m per k at time",
+        [*stamped(every(60, 0, 60, 1)), *stamped(every(60, 720, 1140, 1), -600)],
+        "300 2; 600 5",
+        fields="at temp_sum",
+        end_s=1300,
+    ),
+    Case(
+        "one time that is years ahead in a replay",
+        "silent 1m per k at time",
+        with_times([(second - 9 * YEAR_S, 4) for second in (0, 30, 5 * YEAR_S, 60, 200)], 10),
+        f"silent {120 - 9 * YEAR_S}; back {200 - 9 * YEAR_S}",
+    ),
+    Case(
+        "a replay continues after a gap of years",
+        "when temp > 8 per k at time",
+        with_times([(-9 * YEAR_S, 4), (-YEAR_S, 4), (60 - YEAR_S, 9)], 10),
+        f"entered {60 - YEAR_S}",
     ),
     *(
         Case(f"{rule}, and a step of {by_s} s", rule, [*stamped(readings), ClockStep(100, by_s)], expected, "what")
