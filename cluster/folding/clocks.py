@@ -60,7 +60,7 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
 
     def expected_us(self, now_us: int) -> int:
         """Return the timestamp that a reading should have if it arrives at the rule time `now_us`."""
-        return self.newest_us + max(now_us - self.arrived_us, 0)
+        return self.newest_us + now_us - self.arrived_us if now_us > self.arrived_us else self.newest_us
 
     def corrected_us(self, own_us: int, expected_us: int, wall_us: int) -> int:
         """Return a timestamp with the key's correction, unless the device's or the broker's clock is right again."""

@@ -53,7 +53,8 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 def timestamp_us(value: Any) -> int | None:
     """Return an attribute's value as a time in microseconds since 1970, or None if it is not a valid time."""
-    seconds = unambiguous_seconds_at(value)
+    is_seconds = (type(value) is int or type(value) is float) and 0 <= value < FARTHEST_S
+    seconds = value if is_seconds else unambiguous_seconds_at(value)
     return round(seconds * SECOND) if seconds is not None and abs(seconds) < FARTHEST_S else None
 
 
@@ -95,8 +96,9 @@ class EventTime:
                 self._hear(key, clock, now_us)
             return []
         results = self._follow(key, own_us) if self._inherited and own_us < wall_us - LIVE_US else []
-        self._spare.pop(key, None)
-        self._trim()
+        if self._spare:
+            self._spare.pop(key, None)
+            self._trim()
         clock = self.clocks.get(key) or self.add(key, KeyClock(wall_us, now_us, ASSUMED))
         at_us = self._place(clock, own_us, attributes, now_us, wall_us)
         if at_us is None:
@@ -109,6 +111,10 @@ class EventTime:
 
     def _place(self, clock: KeyClock, own_us: int, attributes: dict[str, Any], now_us: int, wall_us: int) -> int | None:
         """Return a reading's time on its key's timeline, or None after counting the reading as skipped."""
+        is_usual = not clock.shift_us and clock.origin == OWN and clock.done_us <= own_us <= wall_us + SKEW_US
+        if is_usual and clock.newest_us <= own_us < clock.newest_us + LEAP_US:
+            clock.suspect = None
+            return own_us
         expected_us = wall_us if clock.origin == ASSUMED else clock.expected_us(now_us) + clock.excused_us
         at_us = clock.corrected_us(own_us, expected_us, wall_us) if clock.shift_us else own_us
         is_future = at_us > max(wall_us, expected_us) + SKEW_US
@@ -145,8 +151,7 @@ class EventTime:
     ) -> list[RuleResult]:
         """Move the key's clock to a reading's time. Return the results that a change of timeline causes."""
         results: list[RuleResult] = []
-        row = self._table.rows.get(key)
-        if clock.origin == ASSUMED and row is not None:
+        if clock.origin == ASSUMED and (row := self._table.rows.get(key)) is not None:
             # The key is listed in `expect`, and has been watched on the broker's clock until now.
             results = [RuleResult("back", at_us, arrival, since_us=one.since_us) for one in self._rule.current(row)]
             self._table.keyed(key, results)
@@ -154,8 +159,7 @@ class EventTime:
             self._table.keep(key, row := self._rule.new(at_us))
             self._rule.expect(row)
             clock.time_us = at_us
-        elif clock.origin == OWN and self._watches_gaps:
-            leap_us = at_us - clock.expected_us(now_us)
+        elif self._watches_gaps and clock.origin == OWN and (leap_us := at_us - clock.expected_us(now_us)) > JITTER_US:
             was_set = clock.newest_us < EARLIEST_US <= at_us or (clock.is_live and abs(at_us - wall_us) <= SKEW_US)
             if leap_us > self._late_us + JITTER_US and was_set:
                 results = self._advance(key, clock, clock.newest_us)
@@ -218,13 +222,15 @@ class EventTime:
     ) -> list[RuleResult]:
         at_us, fire_until_us = own_us, -NEVER
         if not self._is_periodic:
-            if is_usable:
-                clock.done_us = max(clock.done_us, min(own_us, clock.newest_us))
+            if is_usable and own_us > clock.done_us:
+                clock.done_us = own_us if own_us <= clock.newest_us else max(clock.done_us, clock.newest_us)
             if not self._is_stateless:
-                at_us = clock.time_us = max(own_us, clock.time_us)
-            fire_until_us = clock.fire_until_us(at_us)
-            if clock.gap is not None and at_us >= sum(clock.gap):
-                clock.gap = None
+                at_us = clock.time_us = own_us if own_us > clock.time_us else clock.time_us
+            fire_until_us = at_us
+            if clock.gap is not None:
+                fire_until_us = clock.fire_until_us(at_us)
+                if at_us >= sum(clock.gap):
+                    clock.gap = None
         is_late = is_late or at_us > own_us
         return self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
 

@@ -46,6 +46,7 @@ from cluster.folding.top import TopRule
 from cluster.folding.windows import NEVER
 from cluster.language.context import NO_CONTEXT, Context
 from cluster.language.tree import Scalar
+from cluster.wire.content import CONTENT
 
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 """Estimated memory of a rule without keys, in bytes: a fixed part, and a part per character of the rule's text."""
@@ -166,7 +167,7 @@ class Fold:
             problem = "the position is not on the earth" if name is None else value_text(name, attributes)
             self.skips.add("no_key", f"{problem}, so the reading has no key for 'per {self._per}'")
             return []
-        if self._is_alarm and clears_retained(attributes):
+        if self._is_alarm and CONTENT in attributes and clears_retained(attributes):
             self.skips.add("cleared", REASONS["cleared"])
             return []
         unusable = self._values.unusable(attributes)
@@ -324,7 +325,7 @@ class Fold:
         fire_until_us = -NEVER
         if not self._rule.by_clock:
             row = self.rows.get(key)
-            at_us = fire_until_us = at_us if row is None else max(at_us, row.time_us)
+            at_us = fire_until_us = at_us if row is None or at_us > row.time_us else row.time_us
         results = self.table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=fire_until_us)
         self._schedule(key)
         return results
