@@ -14,10 +14,15 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.folding.needs import fit_with_rule
 from cluster.folding.query import Query
+from cluster.folding.subscription import read_subscription
 from cluster.language import Seen, decode_normal, encode_normal, fit_of
+from cluster.language.filter import read_filter
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NOTHING
+from cluster.language.normalise import Work
 from cluster.messages import COORDINATOR_PEER, AskSeen, SeenLately, Send
 from cluster.wire import frames
 
@@ -65,17 +70,16 @@ class FilterChecker:
             reason = f"subscription {frame.number} matches nothing in the present context: is every $name set?"
             self._out.write(session, frames.Refused(frame.request, "context", reason, None, None))
             return CHECK_US
-        if shared_name(form):
-            reason = f"subscription {frame.number} gets the results of a shared rule, and no readings"
-            self._out.write(session, frames.Refused(frame.request, "unknown", reason, None, None))
-            return CHECK_US
-        rule = session.folds[frame.number].query if frame.number in session.folds else None
+        rule, merges = session.folds[frame.number].query if frame.number in session.folds else None, Work.merges
+        if shared_name(form):  # that form selects the rule's results, so check the filter in the subscription's text
+            filter, rule = read_subscription(session.spelling(frame.number), WIDEST_LIMITS)
+            form = encode_normal(read_filter(filter, WIDEST_LIMITS).normal_form)
         self._waiting.append((session, session.connection, frame.request, form, rule))
         if self._seen_ms is not None and self._clock.now_ms - self._seen_ms <= FRESH_MS:
             self._answer()
         elif self._asked_ms is None:
             self._ask()
-        return CHECK_US + len(form) // 100
+        return CHECK_US + len(form) // 100 + MERGE_US * (Work.merges - merges)
 
     def _ask(self) -> None:
         self._asked_ms = self._clock.now_ms

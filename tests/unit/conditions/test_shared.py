@@ -88,5 +88,3 @@ async def test_why_judges_a_reading_by_the_filter_before_a_shared_rule():
     async with LocalCluster() as cluster, cluster.connect("wall") as client:
         counts = await client.subscribe(f"{COUNT} shared")
         assert (await cluster.admin.why({"x": 1}, client_id="wall", number=counts.id))["matches"]
-        with pytest.raises(RefusedError, match="results of a shared rule"):
-            await client.fit(counts.id)

@@ -181,3 +181,27 @@ def test_a_subscription_with_a_lifetime_gets_plain_messages_until_it_ends():
         assert await phone.message() == ("air/28", b"raw")
 
     in_cluster(body)
+
+
+@pytest.mark.parametrize(
+    ("name", "spelling"),
+    [
+        ("tst", "17723%s00"),
+        ("last_seen", "17723%s00000"),
+        ("at", '"2026-03-01T%s:00.000000123Z"'),
+        ("Time", '"2026-03-01T%s:00"'),
+    ],
+)
+def test_an_alarm_reads_the_timestamps_of_devices(name, spelling):
+    async def body(_, one, other):
+        phone, sensor = await Device().connect(other, "phone"), await Device().connect(one, "sensor")
+        await phone.subscribe(f"air/#?* then when air.pm25 > 25 lasting 5m per topic at `{name}`")
+        times = ("10:00", "10:10", "10:20") if "T" in spelling else ("592", "598", "604")
+        for time, value in zip(times, (20.5, 30.5, 31.5), strict=True):
+            sensor.send(
+                PublishPacket("air/28", f'{{"{name}": {spelling % time}, "air": {{"pm25": {value}}}}}'.encode())
+            )
+        alarm = json.loads((await phone.message())[1])
+        assert (alarm["what"], alarm["at"]) == ("entered", 1_772_360_100)
+
+    in_cluster(body)

@@ -1,11 +1,18 @@
 """A reading that a rule skips is counted, reported to whoever runs the rule, and explained."""
 
+import asyncio
+import json
+import sys
+from subprocess import PIPE
+
 import pytest
 
 from actors.commands.status import rules_line
+from cluster.client import connect
 from cluster.messages import Log
 from cluster.testing import LocalCluster
 from cluster.wire import frames
+from tests.unit.actors.runtime.test_shells import sockets
 from tests.unit.connection_point.durable.test_cluster import gauge, until
 from tests.unit.conversation import conversation
 from tests.unit.folding.cases import MIDNIGHT_S, SimulatedCluster
@@ -36,6 +43,18 @@ async def test_each_reason_is_counted_and_reported(mode, caplog):
         await lab.publish(GOOD | {"temp": 9})
         alarm = await anext(alarms)
         assert (alarm.what, alarm.number) == ("entered", 1)
+
+
+@conversation
+async def test_sub_prints_a_notice_on_stderr_and_only_results_on_stdout():
+    async with sockets() as cluster, connect(cluster.doors[0]) as roof:
+        command = "-c", "from actors.cli import main; main()", "sub", "--url", cluster.doors[0], "--limit", "1", RULE
+        sub = await asyncio.create_subprocess_exec(sys.executable, *command, stdout=PIPE, stderr=PIPE)
+        assert await sub.stderr.readline() == b"subscribed\n"
+        await roof.publish(UNTIMED)
+        assert b'skipped 1 reading (no_time): time is "noon"' in await sub.stderr.readline()
+        await roof.publish(GOOD | {"temp": 9})
+        assert json.loads((await sub.communicate())[0])["what"] == "entered"
 
 
 @conversation
@@ -124,12 +143,14 @@ async def test_a_shared_rule_notifies_its_subscribers_at_every_connection_point(
         ("when missing door and last(truck) == 'T1' and count(truck, 1m) > 1 per truck at time", ""),
     ],
 )
+@pytest.mark.parametrize("shared", ["", " shared"])
 @conversation
-async def test_fit_checks_the_attributes_of_the_rule(rule, hint):
+async def test_fit_checks_the_attributes_of_the_rule(rule, hint, shared):
     async with SimulatedCluster() as cluster, cluster.connect("lab") as lab:
-        alarms = await lab.subscribe(f"true then {rule}")
+        alarms = await lab.subscribe(f"temp > 0 then {rule}{shared}")
         await lab.publish_many([{"truck": "T1", "temp": 12, "time": "2026-01-01"}] * 2)
         await cluster.wait_until(5)
         fit = await alarms.fit()
-        assert (fit.possible, fit.readings) == (not hint, 2)
+        assert fit.possible == (not hint)
+        assert fit.readings == 2 or shared  # the results of a shared rule are publications too
         assert hint in str(fit)
