@@ -86,6 +86,8 @@ ACKS_PER_REPORT = 5
 """A busy lane is acknowledged every ACK_EVERY_MS, but at least ACKS_PER_REPORT times per metric report, because each
 acknowledgement provides one sample of the lane's backlog.
 """
+STALL_NS = 1_000_000_000
+"""A longer time between two events, ticks included, means that the process was suspended, swapped out or blocked."""
 YIELD_NS_MOST = 10_000_000
 """Background work pauses longer between its steps when the CPU is contended, by at most this much."""
 
@@ -155,7 +157,7 @@ class Shell:
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self._drain_due = False
         self._drain_began_ns = self._drain_ended_ns = 0
-        self._ticked_ns = perf_counter_ns()
+        self._ticked_ns = self._handled_ns = perf_counter_ns()
         self._resting = False
         self._waited_ns = 0
         self.is_stopped = False
@@ -166,6 +168,7 @@ class Shell:
     async def listen(self, host: str, port: int = 0, settings: LaneSettings | None = None) -> int:
         """Listen for peers on this port (0 for any free port), start the tick timer, and return the port number."""
         bound = await self.lanes.listen(host, port, settings)
+        self._handled_ns = perf_counter_ns()
         self._ticker = self._loop.call_later(TICK_S, self._tick)
         return bound
 
@@ -237,6 +240,13 @@ class Shell:
             decoding_ns: The time spent decoding the event, for the metrics.
         """
         if self.is_stopped or self.handler is None:
+            return
+        idle_ns, self._handled_ns = began_ns - self._handled_ns, began_ns
+        if idle_ns > STALL_NS and self._ticker is not None:
+            self.handle(Tick(time.monotonic_ns() // 1_000_000, idle_ns // 1_000_000), began_ns)
+            if type(event) is not Tick:
+                self.handle(event, began_ns, decoding_ns)
+            self._handled_ns = perf_counter_ns()  # a slow reaction to a stall must not count as the next stall
             return
         try:
             instructions = self.handler.handle(event)

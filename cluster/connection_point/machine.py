@@ -135,7 +135,9 @@ class ConnectionPoint:
                 self._read((event,))
             case ClientReads():
                 self._read(event.reads)
-            case Tick(now_ms):
+            case Tick(now_ms, stalled_ms):
+                if stalled_ms:
+                    parts.folds.stalled(1000 * stalled_ms)
                 self._tick(now_ms)
             case ClientConnected():
                 self._connected(event)

@@ -94,6 +94,10 @@ class Tick(NamedTuple):
     """A timer event, about every 50 ms, with the time on a monotonic clock."""
 
     now_ms: int
+    stalled_ms: int = 0
+    """How long the process has just been unable to handle events, if that was unusually long. Such a tick precedes
+    the input that arrived meanwhile.
+    """
 
 
 class Drained(NamedTuple):

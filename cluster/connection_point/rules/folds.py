@@ -468,6 +468,19 @@ class Folds:
             return
         self._clock_us = min(self._clock_us, self._clock.time_us - self._grace_us)
         self._stopped_until_us = min(self._stopped_until_us + step_us, self._clock.time_us + self._grace_us)
+        self._step_all(step_us)
+
+    def stalled(self, length_us: int) -> None:
+        """Exclude from all timers a time in which this process could not read its sockets. Call before the tick.
+
+        The clock also stops briefly, so that the readings which have queued up meanwhile still count in their period.
+        """
+        self._stopped_until_us = max(
+            self._stopped_until_us, self._clock.time_us + length_us + min(self._grace_us, length_us // 2)
+        )
+        self._step_all(length_us)
+
+    def _step_all(self, step_us: int) -> None:
         if self.away_since_us:
             return  # the step counts as part of the outage
         for folded in self._running():

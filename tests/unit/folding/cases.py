@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from cluster.config import Config, FoldingSettings, Timing
-from cluster.messages import COORDINATOR_PEER, Died
+from cluster.messages import COORDINATOR_PEER, Died, Tick
 from cluster.testing import LocalCluster
 from tests.unit.connection_point.durable.test_cluster import HOME, QUICK, crash, gauge, until
 
@@ -56,11 +56,18 @@ class Outage(NamedTuple):
     for_s: float
 
 
+class Stall(NamedTuple):
+    """The process of the connection point is suspended."""
+
+    second: float
+    for_s: float
+
+
 @dataclass
 class Case:
     name: str
     rule: str
-    events: Sequence[Reading | ClockStep | Outage]
+    events: Sequence[Reading | ClockStep | Outage | Stall]
     expected: str
     """The `fields` of each result, such as "entered 610; left 700"."""
     fields: str = "what at"
@@ -129,6 +136,11 @@ class SimulatedCluster(LocalCluster):
         for _ in range(5):
             await asyncio.sleep(0)
 
+    async def stall(self, length_s):
+        self.second += length_s
+        self._assembly.feed(HOME, Tick(1000 + round(1000 * self.second), round(1000 * length_s)))
+        await self.settle()
+
     async def restart(self, clients, down_s=0.0):
         """Crash the connection point, start it again after `down_s`, and wait until the clients have reconnected."""
         before = [client.reconnections for client in clients]
@@ -159,6 +171,8 @@ async def results_of(case, mode):
                     await clients[event.publisher].publish(event.attributes, **event.options)
                 elif isinstance(event, ClockStep):
                     cluster.stepped_s += event.by_s
+                elif isinstance(event, Stall):
+                    await cluster.stall(event.for_s)
                 else:
                     await cluster.restart([subscriber, *clients.values()], event.for_s)
 

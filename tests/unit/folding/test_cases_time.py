@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.unit.folding.cases import MIDNIGHT_S, MODES, Case, ClockStep, Outage, Reading, check, series, stamped
+from tests.unit.folding.cases import MIDNIGHT_S, MODES, Case, ClockStep, Outage, Reading, Stall, check, series, stamped
 
 
 def every(step, first, last, value=12, k="A"):
@@ -219,6 +219,17 @@ CASES = (
             ("when temp > 8 lasting 4m per k", every(60, 0, 300), "entered"),
             ("when count(temp, 2m) < 1 per k", every(60, 0, 300), ""),
             ("every 1m", every(60, 10, 190), "reading; reading; reading"),
+        )
+    ),
+    *(
+        Case(
+            f"{rule}, and a stall", rule, [*stamped(every(2, 0, 10)), Stall(11, 90), *later], expected, "what per", 125
+        )
+        for rule, later, expected in (
+            ("silent 15s per k", every(2, 102, 120), ""),
+            ("when count(temp, 15s) < 1 per k", every(2, 102, 120), ""),
+            ("silent 15s per k at time", stamped(every(11, 12, 100), arriving_s=101) + stamped(every(9, 102, 120)), ""),
+            ("silent 16s per k", every(2, 102, 120, k="B"), "silent A"),
         )
     ),
     Case(

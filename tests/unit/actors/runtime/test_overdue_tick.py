@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from actors.listener.client_socket import ClientSocket
-from actors.runtime.shell import TICK_OVERDUE_NS, Shell
+from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
 from actors.runtime.transport import Identity
 from cluster.messages import CONNECTION_POINT, ClientBytes, Drained, Tick
 
@@ -24,3 +24,20 @@ def test_reads_that_leave_the_loop_no_turn_bring_the_tick_with_them(monkeypatch)
 
     asyncio.run(scenario())
     assert events == [ClientBytes, ClientBytes, Tick, Drained, ClientBytes]
+
+
+def test_a_stall_is_reported_once_and_before_the_input_that_waited(monkeypatch):
+    clock, events = SimpleNamespace(now_ns=0), []
+    monkeypatch.setattr("actors.runtime.shell.perf_counter_ns", lambda: clock.now_ns)
+
+    async def scenario():
+        machine = SimpleNamespace(handle=lambda event: events.append(event) or [])
+        shell = Shell(Identity(CONNECTION_POINT, 0, 1), b"secret", machine, failed=events.append)
+        await shell.listen("127.0.0.1")
+        clock.now_ns += 3 * STALL_NS
+        shell.clients.received(ClientSocket(shell.clients), b"reading")
+        await shell.stop()
+
+    asyncio.run(scenario())
+    assert [type(one) for one in events[:2]] == [Tick, ClientBytes]
+    assert [one.stalled_ms for one in events if type(one) is Tick] == [3000, 0]
