@@ -58,7 +58,8 @@ def skip_notice(frame: Skipped, topic_filter: str) -> tuple[str, bytes] | None:
     if frame.has_used and frame.reason in ("no_key", "no_value"):
         return None
     notice = {"what": "skipped", "reason": frame.reason, "count": frame.count, "detail": frame.detail}
-    return topic, msgspec.json.encode(notice)
+    # A subscriber that knows only results may rely on the keys that every result has.
+    return topic, msgspec.json.encode(notice | {"at": frame.time_us / 1e6, "number": 0, "attributes": {}})
 
 
 def property_text(value: object) -> str:

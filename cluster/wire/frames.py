@@ -572,6 +572,8 @@ class Skipped(Frame, frozen=True, array_like=True, tag=77, gc=False):
     """The kind of rule, such as `when`."""
     has_used: bool
     """Whether the rule has used any reading since it was started or restored."""
+    time_us: int = 0
+    """When the broker sent the notice, in microseconds since 1970."""
 
     @property
     def text(self) -> str:

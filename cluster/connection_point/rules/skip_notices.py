@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from cluster.conditions.definition import shared_name
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folded_subscription import FoldedSubscription, SkipNotice
@@ -107,4 +109,4 @@ class SkipNotices:
 
     def _write(self, session: Session, frame: Skipped) -> None:
         if session.rules.takes_notices and session.greeting is None:
-            self._out.write(session, frame)
+            self._out.write(session, msgspec.structs.replace(frame, time_us=self._clock.time_us))

@@ -163,6 +163,7 @@ def test_skipped_readings_are_reported_where_no_reading_is_expected(version):
         topic, payload = await phone.message()
         notice = json.loads(payload)
         assert (topic, notice["what"], notice["reason"], notice["count"]) == ("air/skipped", "skipped", "no_time", 1)
+        assert (notice["at"] > 0, notice["number"], notice["attributes"]) == (True, 0, {})
         sensor.send(PublishPacket("air/28", b'{"x": 1, "time": 7}'))
         assert await phone.message() == ("air/28", b'{"x": 1, "time": 7}')
 
