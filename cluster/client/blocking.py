@@ -68,7 +68,7 @@ def connect_sync(
     instance: int | None = None,
     first_sequence: int = 1,
 ) -> BlockingClient:
-    """Connect to a cluster and return a blocking client. Use it as `with connect_sync(...) as client`.
+    """Connect to a cluster and return a blocking client, for use as `with connect_sync(...) as client`.
 
     The arguments and exceptions are those of `connect`. A custom `connector` runs in the client's background thread.
     """
@@ -229,7 +229,8 @@ class BlockingClient:
     ) -> int:
         """Publish readings in order and return their number; see `Client.publish_many`.
 
-        The iterable is read in the calling thread and may block. Items that it has already yielded are sent meanwhile.
+        The iterable is read in the calling thread and may block. While the iterable blocks, the client sends the items
+        that were already yielded.
         """
         packer = AttributePacker(self._client.limits)
         crossing = Crossing()
@@ -322,7 +323,7 @@ class BlockingClient:
         return BlockingStream(self._thread, self._thread.run(open_stream()))
 
     def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
-        """Disconnect as in `Client.close`, and stop the background thread. Calling this again does nothing."""
+        """Disconnect as in `Client.close`, and stop the background thread. A second call does nothing."""
         try:
             self._thread.run(self._client.close(timeout_s, end_session=end_session))
         except ConnectionLostError:
@@ -366,7 +367,7 @@ class BlockingStream(Generic[StreamT]):
 
     @property
     def closed(self) -> bool:
-        """Whether the stream has ended. It may still have queued notifications."""
+        """Whether the stream has ended. An ended stream may still have queued notifications."""
         return self._stream.closed
 
     def __iter__(self) -> Self:

@@ -75,26 +75,27 @@ def connect(
     instance: int | None = None,
     first_sequence: int = 1,
 ) -> Client:
-    """Create a client for the cluster at `url`. Use it as `async with connect(...) as client` or `await connect(...)`.
+    """Create a client for the cluster at `url`, for use as `async with connect(...) as client` or `await connect(...)`.
 
     The client reconnects automatically, restores its subscriptions, and retransmits unacknowledged publications.
 
     Args:
         url: `kittiwake://host:port[,host:port...]`, or `kittiwakes://...` for TLS. The hosts are tried in turn, and the
             scheme may be omitted.
-        user: The user name. Without `certificate`, it defaults to the environment variable KITTIWAKE_USER.
+        user: The user name. Without `certificate`, the user name defaults to the environment variable KITTIWAKE_USER.
         password: A secret, password or token, or a function that returns one for each connection. A synchronous
-            function runs in a thread. Without `certificate`, it defaults to KITTIWAKE_PASSWORD.
+            function runs in a thread. Without `certificate`, the password defaults to the environment variable
+            KITTIWAKE_PASSWORD.
         ca: A PEM file with the CA certificates to trust. None uses the system's trust store.
         certificate: The client's (certificate, key) PEM files, which are reloaded when they change.
         server_name: The name that every server certificate must be valid for. By default, a host name in the URL is
             checked against itself. IP addresses and redirects are checked against the URL's first host name, if any.
         client_id: The publisher name that subscribers see: 1 to 128 printable bytes, random by default. A user may use
             the ids `USER` and `USER/...`, and a leading "/" is prefixed with the user name. If another client connects
-            with the same id, this one ends with the code `taken_over`.
+            with the same id, this client ends with the code `taken_over`.
         receive_window: Maximum unread notifications buffered in the client. An abandoned stream may buffer four times
             as many.
-        reconnect: Whether to reconnect after losing the connection. If False, losing it ends the client.
+        reconnect: Whether to reconnect after losing the connection. If False, a lost connection ends the client.
         connect_timeout_s: How long to keep trying to establish the first connection.
         backoff_s: The initial and the maximum delay between connection attempts.
         durable: Whether the broker keeps the subscriptions and their notifications across disconnects, program restarts
@@ -107,15 +108,15 @@ def connect(
             keeps an existing session's value, or uses the broker's default (20).
         manual_ack: If True, only `Notification.ack` acknowledges a notification. Otherwise, requesting the next one
             does.
-        held: What to do with an earlier program's durable subscriptions that this one does not reopen. "keep" lets them
-            collect notifications. "close" closes them 5 s after this program's last `subscribe`; see also
+        held: What to do with an earlier program's durable subscriptions that this program does not reopen. "keep" lets
+            them collect notifications. "close" closes them 5 s after this program's last `subscribe`; see also
             `Client.close_held`.
         connector: A function that opens the transport, instead of TCP to the URL's hosts.
         rng: The random number generator for the backoff jitter.
         instance: With `first_sequence`, resumes the numbering of a publisher that crashed. The cluster accepts each
             (client_id, instance, sequence) once, so a program that saves `Client.instance` and `Client.acknowledged`
             can republish the rest, in the same order, without loss or duplicates. Only one process may use an instance
-            at a time, or they keep taking over each other's connection.
+            at a time, because two such processes keep taking over each other's connection.
         first_sequence: The sequence number of the first publication.
 
     Raises:
@@ -167,8 +168,8 @@ def connect(
 class Client(PublishingClient, SubscribingClient, DefiningClient):
     """An asyncio client that publishes and subscribes. Create one with `connect`.
 
-    `await client` or `async with client` connects it. Use it only in the event loop in which it connected. `connect`
-    describes the remaining arguments and the exceptions.
+    `await client` or `async with client` connects the client. Use a client only in the event loop in which the client
+    connected. `connect` describes the remaining arguments and the exceptions.
 
     Args:
         connectors: Functions that open a transport, which connection attempts use in turn.
@@ -260,7 +261,8 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
     def url(self) -> str:
         """The cluster URL for a future connection by any program, including addresses learned from the broker.
 
-        It lists the broker's latest redirect addresses, then those passed to `connect`, then older redirect addresses.
+        The list has the broker's latest redirect addresses, then those passed to `connect`, then older redirect
+        addresses.
         """
         return self._connection.url(self._url)
 
@@ -273,7 +275,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
     def acknowledged(self) -> int:
         """The sequence number up to which all publications are acknowledged or rejected.
 
-        With `ack="none"`, it can lag by up to 50 ms.
+        With `ack="none"`, the acknowledged sequence number can lag by up to 50 ms.
         """
         return self._publishing.acknowledged
 
@@ -313,10 +315,10 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
 
     @property
     def held(self) -> Mapping[int, str]:
-        """The filters, by id, of durable subscriptions that an earlier program opened and this one has not resumed.
+        """The filters, by id, of durable subscriptions that an earlier program opened and this program has not resumed.
 
-        Their notifications accumulate on the broker's disk until `subscribe` or `take_up` resumes them, or `close_held`
-        closes them.
+        A held subscription's notifications accumulate on the broker's disk until `subscribe` or `take_up` resumes the
+        subscription, or `close_held` closes the subscription.
         """
         return {number: filter for number, (filter, _) in self._protocol.left_behind.items()}
 
@@ -332,7 +334,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
 
     @property
     def rejected(self) -> int:
-        """The number of publications that the cluster rejected. With `ack="none"`, this is the only sign of one."""
+        """The number of publications that the cluster rejected. With `ack="none"`, no exception reports a rejection."""
         return self._publishing.rejected_count
 
     @property
@@ -366,8 +368,8 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
     async def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
         """Send pending publications, wait for the requested acknowledgements, and disconnect.
 
-        Streams end after yielding their queued notifications. Calling this again is safe, and cancelling it disconnects
-        immediately.
+        Streams end after yielding their queued notifications. A second call to `close` is safe, and cancelling the call
+        disconnects immediately.
 
         Args:
             timeout_s: How long to wait. Publish calls that are still unacknowledged then raise ConnectionLostError.

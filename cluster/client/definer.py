@@ -34,8 +34,9 @@ class DefiningClient:
     ) -> DefinedCondition:
         """Define a condition: a named rule that the cluster runs until `undefine`, publishing its results.
 
-        The condition sees everything published after this returns. Subscribers receive its results with a filter such
-        as `condition == 'NAME'`. Repeating an identical definition changes nothing.
+        The condition processes every matching publication that is published after `define` returns. Subscribers receive
+        the condition's results with a filter such as `condition == 'NAME'`. Repeating an identical definition changes
+        nothing.
 
         Args:
             name: The condition's name.
@@ -60,7 +61,7 @@ class DefiningClient:
         """Remove a condition (a named rule) with its state and retained results. An unknown name is not an error.
 
         Raises:
-            RefusedError: Another condition uses its results, or it is defined in the configuration.
+            RefusedError: Another condition uses this condition's results, or the configuration defines this condition.
             ConnectionLostError: The client has ended.
         """
         await self._ask_conditions(Define(0, "remove", name))
@@ -75,13 +76,14 @@ class DefiningClient:
         return await self._ask_conditions(Define(0, "list"))
 
     async def retire(self, device: Mapping[str, Value] | None = None, /, *, condition: str = "", **named: Value) -> int:
-        """Delete a device's state in all rules of the cluster, so that it is no longer silent, alarming or ranked.
+        """Delete a device's state in all rules of the cluster, so that no rule reports or ranks the device any more.
 
         Each affected rule emits "retired". A later reading of the device creates new state.
 
         Args:
             device: The device's attribute values, under the names in `per`, `distinct`, `latest` or `how_many`.
-            condition: Retire the device only in this condition. Without it, the user's role needs `define: all`.
+            condition: Retire the device only in this condition. If no condition is named, the user's role needs
+                `define: all`.
             **named: More attribute values, as keywords: `retire(truck="T1")`.
 
         Returns:

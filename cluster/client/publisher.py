@@ -50,12 +50,12 @@ class PublishingClient:
         Args:
             attributes: Maps names to bool, int, float, str or None. Nested mappings are flattened with dots.
             ack: When to return. "none": as soon as the publication is queued for sending; rejections are then only
-                counted, in `rejected` and `not_kept`. "matched": when it has reached the connection points of all its
-                subscribers. "stored": when it is also on disk in the matched output, which includes publications
-                without subscribers only with `output.all`.
+                counted, in `rejected` and `not_kept`. "matched": when the broker has queued the publication for all its
+                subscribers. "stored": when the publication is also on disk in the matched output, which includes
+                publications without subscribers only with `output.all`.
             valid_for: How long to retain the publication for new subscriptions with `initial="valid"`: seconds, a
-                string such as "10m", or a timedelta, rounded to milliseconds. `math.inf` retains it until `unpublish`.
-                A retransmission can restart the period.
+                string such as "10m", or a timedelta, rounded to milliseconds. `math.inf` retains the publication until
+                `unpublish`. A retransmission can restart the period.
             key: A replacing key, which requires `valid_for`. The publication replaces the retained one with the same
                 key, from any publisher.
 
@@ -63,9 +63,10 @@ class PublishingClient:
             The publication's sequence number, which `unpublish` accepts.
 
         Raises:
-            RejectedError: The publication is invalid or not permitted, it would replace one that this user may not
-                publish, or it was delivered but could not be retained.
-            OverloadedError: With "stored", it was delivered but the disk is full.
+            RejectedError: The publication is invalid, is not permitted, would replace a publication that this user may
+                not publish, or was delivered but could not be retained.
+            OverloadedError: With `ack="stored"`, the publication was delivered but not stored, because the disk is
+                full.
             RefusedError: With "stored", the cluster has no matched output.
             ConnectionLostError: The client has ended. The publication may or may not have been delivered.
             ValueError: Another argument is invalid.
@@ -126,14 +127,15 @@ class PublishingClient:
     async def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
     ) -> None:
-        """Withdraw a retained publication, so that subscriptions opened after this returns do not receive it.
+        """Withdraw a retained publication, so that subscriptions opened after the call do not receive the publication.
 
-        It is not an error if the publication is not retained. A later retransmission of it is not retained either.
-        Cancelling the call does not undo the request.
+        Withdrawing a publication that is not retained is not an error. The broker does not retain a later
+        retransmission of a withdrawn publication. Cancelling the call does not undo the request.
 
         Args:
             sequence: The number that `publish` returned to a client with this client id.
-            instance: The instance that published it (`Notification.instance`), "any", or None for this client.
+            instance: The client instance that sent the publication (`Notification.instance`), "any", or None for this
+                client.
             key: Instead of `sequence`, the replacing key of a publication from any publisher.
 
         Raises:

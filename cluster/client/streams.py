@@ -88,7 +88,7 @@ class Stream(abc.ABC):
 
     @property
     def closed(self) -> bool:
-        """Whether the stream has ended. It may still have queued notifications."""
+        """Whether the stream has ended. An ended stream may still have queued notifications."""
         return self._end is not None
 
     def __aiter__(self) -> Self:
@@ -171,7 +171,7 @@ class Stream(abc.ABC):
 
     @abc.abstractmethod
     async def close(self) -> None:
-        """Close the stream and discard its queued notifications. Calling this again does nothing."""
+        """Close the stream and discard its queued notifications. A second call does nothing."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -315,7 +315,7 @@ class _Subscribed(Stream):
 
 
 class Subscription(_Subscribed):
-    """One subscription, and the stream of its notifications. `Client.subscribe` creates it."""
+    """One subscription, and the stream of its notifications, as returned by `Client.subscribe`."""
 
     @property
     def id(self) -> int:
@@ -330,12 +330,12 @@ class Subscription(_Subscribed):
     async def update(self, filter: FilterLike) -> None:
         """Atomically replace the filter, without losing or duplicating any publication.
 
-        Everything published after this returns is matched with the new filter. If the call is cancelled, the update may
-        still take effect; `filter` shows the result.
+        The new filter applies to every publication that is published after `update` returns. If the call is cancelled,
+        the update may still take effect; `filter` shows the result.
 
         Args:
-            filter: The new filter. An existing rule and its state are kept, unless this is text with a different rule
-                after `then`.
+            filter: The new filter. An existing rule and its state are kept, unless the new filter is text with a
+                different rule after `then`.
 
         Raises:
             FilterError: The filter is invalid. The old one stays in effect.
@@ -449,7 +449,8 @@ class Notifications(Stream):
     async def close(self) -> None:
         """Close this stream, so that later notifications go to the subscriptions' own streams again.
 
-        Queued notifications are discarded. In a durable session, they are redelivered on the next connection.
+        Queued notifications are discarded. In a durable session, the broker redelivers the discarded notifications on
+        the next connection.
         """
         self._finish("closed")
         self._acknowledge_previous()

@@ -51,7 +51,7 @@ class SubscribingClient:
     async def subscribe(
         self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none", **rule: Any
     ) -> Subscription:
-        """Open a subscription that matches everything published after this returns.
+        """Open a subscription that receives every matching publication that is published after the call returns.
 
         In a durable session, a subscription in `held` with the same filter and policy is resumed instead. Cancelling
         the call leaves no subscription behind.
@@ -77,8 +77,8 @@ class SubscribingClient:
             only=     selected readings, such as those that changed (per)
             show=     means, sums and counts (within, every, timezone, per)
 
-        In a durable session, the rule's state survives disconnects and crashes. Otherwise a lost connection resets it,
-        and a notification whose `what` is "restarted" follows.
+        In a durable session, the rule's state survives disconnects and crashes. In other sessions, a lost connection
+        resets the rule's state, and a notification whose `what` is "restarted" follows.
 
         Args:
             filter: The filter as text, in JSON form, or as an `F` expression. The default matches every reading. In
@@ -113,9 +113,9 @@ class SubscribingClient:
     async def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
         """Atomically set `$name` variables for all of this client's filters: `set_context(lat=40.4, limit=50)`.
 
-        Everything published after this returns is matched with the new values. A subscription with `initial="valid"`
-        also receives the retained publications that now match. A comparison with an unset name never matches. If the
-        call is cancelled, the change may still take effect; `context` shows the result.
+        The new values apply to every publication that is published after `set_context` returns. A subscription with
+        `initial="valid"` also receives the retained publications that now match. A comparison with an unset name never
+        matches. If the call is cancelled, the change may still take effect; `context` shows the result.
 
         Args:
             values: Values by name. None removes a name, and omitted names keep their values.
@@ -159,11 +159,12 @@ class SubscribingClient:
     async def fit(self, id: int) -> Fit:
         """Check a subscription against the attribute names and types of recent publications.
 
-        This finds mistakes that would keep a subscription silent, such as a misspelt name or a number sent as text.
+        The check finds mistakes that would keep a subscription silent, such as a misspelt name or a number sent as
+        text.
 
         Returns:
-            A `Fit` with `possible` and `misfits`, the predicates that cannot be true. `str()` of it has a line for
-                each.
+            A `Fit` with `possible` and `misfits`, the predicates that cannot be true. `str(fit)` has a line for each
+            misfit.
 
         Raises:
             RefusedError: The subscription is not open, or the broker does not support the check.
@@ -202,8 +203,9 @@ class SubscribingClient:
     def notifications(self) -> Notifications:
         """Open a single stream of all notifications that this client receives.
 
-        While it is open, the subscriptions' own streams receive nothing. In a durable session, it starts with all
-        unread notifications, including those of the subscriptions in `held`.
+        While the combined stream is open, the streams of the individual subscriptions receive nothing. In a durable
+        session, the combined stream starts with all unread notifications, including those of the subscriptions in
+        `held`.
 
         Raises:
             RuntimeError: Such a stream is already open.

@@ -189,8 +189,8 @@ class MqttDevices(Settings, frozen=True):
 
 
 class MqttSettings(Settings, frozen=True):
-    """The MQTT port, which also serves WebSocket clients, and how payloads are decoded. It uses the host and
-    TLS settings of `client_port`.
+    """The MQTT port, which also serves WebSocket clients, and how payloads are decoded. `mqtt.port` uses the
+    host and TLS settings of `client_port`.
 
     enabled: false disables the MQTT port and all `listeners`.
     port: Connection point k listens on port + k. 0 picks any free port. With null, a loopback `client_port.host` uses
@@ -202,9 +202,10 @@ class MqttSettings(Settings, frozen=True):
     where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
     disables this prefix.
     filter_suffix: Whether `?` in a subscription can start a content filter, as in `air/28?no2 > 40`.
-    payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or `{topic: "air/{station}",
-    root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule, the format is detected.
-    devices: A CSV file that gives fixed sensors a position and other attributes. Its first column identifies the
+    payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or
+    `{topic: "air/{station}", root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule,
+    the broker detects the format.
+    devices: A CSV file that gives fixed sensors a position and other attributes. The first column identifies the
     device; `{file: FILE, key: COLUMN}` names another column.
     separate_copies: Client id patterns (`*` is a wildcard) of clients that receive a separate message for each matching
     subscription that has an identifier. Node-RED needs this, because it drops messages with several identifiers.

@@ -20,7 +20,7 @@ _AREA_OR_QUOTED = re.compile(
 
 
 class FilterLimits(msgspec.Struct, frozen=True):
-    """The size limits of a filter. They apply equally to its text, JSON and Python forms."""
+    """The size limits of a filter. The limits apply equally to a filter's text, JSON and Python forms."""
 
     predicates: int = 64
     depth: int = 16
