@@ -78,7 +78,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=
 
 
 class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
-    """The login request. It must be the first frame, and at most 4 kB."""
+    """The login request, which must be the first frame on a connection and may have at most 4 kB."""
 
     version: int
     """The client's protocol version. The broker answers a version that it does not support with Bye `version`."""
@@ -106,7 +106,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     max_deliver: int = 0
     """How many unacknowledged deliveries dead-letter a notification. 0 keeps the session's value, or the default."""
     session: int = 0
-    """The durable session's number at the last login, or 0. If it differs now, the broker lists the subscriptions."""
+    """The durable session's number at the last login, or 0. If the number has changed, the broker lists the
+    subscriptions."""
     user: str = ""
     """The user name, or "" for a login without one."""
     password: str = ""
@@ -141,9 +142,9 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     acknowledge: int
     """What the publisher waits for: 0 nothing, 1 matching, 2 storage.
 
-    Every level is acknowledged on the wire, because the acknowledgement also grants credit. With 0 it may be delayed by
-    one tick (50 ms) while credit remains. With 2 it waits until the matching publications are on disk in the matched
-    output, which requires `Welcome.stores`.
+    Every level is acknowledged on the wire, because the acknowledgement also grants credit. At level 0, the
+    acknowledgement may be delayed by one tick (50 ms) while credit remains. At level 2, the acknowledgement waits until
+    the matching publications are on disk in the matched output, which requires `Welcome.stores`.
     """
     lengths: bytes
     """uint32 per publication: its size in `payload`."""
@@ -192,11 +193,12 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     Must be "none" for an open subscription and in a durable session.
     """
     again: bool = False
-    """Whether an earlier connection had this subscription. Its rule then first emits a `restarted` notice."""
+    """Whether an earlier connection had this subscription. If so, the subscription's rule first emits a `restarted`
+    notice."""
 
 
 class Unsubscribe(Frame, frozen=True, array_like=True, tag=4, gc=False):
-    """Close the subscription `number`. No notifications for it follow the Done reply."""
+    """Close the subscription `number`. No notifications for that subscription follow the Done reply."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
@@ -228,7 +230,7 @@ class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
 
 
 class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
-    """Tells the old connection point that the migrating client has reopened all its subscriptions at another one.
+    """Report to the old connection point that a migrating client has reopened its subscriptions at the new one.
 
     The old connection point delivers the notifications still in flight, then closes with Bye `moved`.
     """
@@ -240,7 +242,8 @@ class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
 class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
     """Notify the new connection point that a migrating client's old connection has closed.
 
-    Sent only if Welcome had a `successor`. Until it arrives, the rules of the reopened subscriptions emit nothing.
+    Sent only if Welcome had a `successor`. Until MoveOver arrives, the rules of the reopened subscriptions emit
+    nothing.
     """
 
     is_whole: bool
@@ -248,7 +251,10 @@ class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
 
 
 class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
-    """Acknowledge or reject individual notifications of a durable session. Those already acknowledged are ignored."""
+    """Acknowledge or reject individual notifications of a durable session.
+
+    The broker ignores the positions of notifications that are already acknowledged.
+    """
 
     acknowledged: bytes
     """uint64 positions of processed notifications, in any order."""
@@ -259,15 +265,16 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
-    """Withdraw a retained publication of this client id. Once confirmed, no new subscription receives it.
+    """Withdraw a retained publication of this client id. After the Done reply, no new subscription receives it.
 
-    An unknown publication is not an error. If it is retransmitted later, it is matched but not retained.
+    Naming an unknown publication is not an error. A later retransmission of the withdrawn publication is matched but
+    not retained.
     """
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
     instance: int | None
-    """The client instance that published it, or None for any."""
+    """The client instance that sent the publication, or None for any instance."""
     sequence: int
     """The sequence number of the publication to withdraw. Ignored if `key` is given."""
     key: str = ""
@@ -277,9 +284,10 @@ class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
 class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
     """Pause delivery for the durable subscriptions that have no reader. Requires `Welcome.sets_aside`.
 
-    Their notifications stay on disk within the session's quota, and neither use credit nor block others. Delivery
-    resumes when a later SetAside omits the subscription, or another instance of the client connects. The request is
-    refused with the code `serving` while one of the subscriptions is still receiving retained publications.
+    The notifications of a paused subscription stay on disk within the session's quota, and neither use credit nor block
+    others. Delivery resumes when a later SetAside omits the subscription, or another instance of the client connects.
+    The request is refused with the code `serving` while one of the subscriptions is still receiving retained
+    publications.
     """
 
     request: int
@@ -294,7 +302,7 @@ class SetAside(Frame, frozen=True, array_like=True, tag=11, gc=False):
 
 
 class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
-    """Ask whether a subscription can match publications like the recent ones. Requires `Welcome.judges`."""
+    """Ask whether a filter suits the attribute names and types of recent publications. Requires `Welcome.judges`."""
 
     request: int
     """The id that the client chose for this request. The reply repeats the id."""
@@ -374,7 +382,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     version: int
     """The broker's protocol version."""
     session: int
-    """The session number. A durable session keeps it across connections."""
+    """The session number. A durable session keeps the same number across connections."""
     heartbeat_ms: int
     """Maximum interval between pings. A client reconnects after three silent intervals."""
     publish_window: int
@@ -479,7 +487,8 @@ class Facts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: int
     """Counts this subscription's results from 1, and restarts when the rule loses its state."""
     what: str
-    """The kind of result: entered, left, silent, back, reading, urgent, report, full, restarted or ended."""
+    """The kind of result: entered, left, silent, back, reading, urgent, report, full, forgotten, retired, restarted or
+    ended."""
     key: list[bool | int | float | str] | None
     """The values of the rule's `per` attributes, or None if the rule has no keys."""
     at_us: int
@@ -498,8 +507,9 @@ class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
     """A batch of notifications in delivery order, stored as columns with one entry per notification.
 
     A rule's report, or a `silent` event for a key that was never seen, has no source publication: its publisher is "",
-    its sequence is 0, and its payload holds the reported values. `ended` means that the rule has stopped at a limit
-    beyond which its results would be wrong. Its payload has `code`, `reason` and `limit`, as in Refused.
+    its sequence is 0, and its payload holds the reported values. An `ended` result means that the subscription's
+    lifetime has expired, or that the rule has stopped at a limit beyond which its results would be wrong. The payload
+    of an `ended` result has `code`, `reason` and `limit`, as in Refused.
     """
 
     runs: list[tuple[str, int, int]]
@@ -533,37 +543,36 @@ class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
 class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     """Reports notifications dropped since the previous Dropped frame, with one frame per reason.
 
-    It is sent at most ten times a second, and also before any Notify, Done or Bye that would otherwise overtake it.
+    The broker sends Dropped at most ten times a second, and also before any Notify, Done or Bye frame that would
+    otherwise overtake the report.
     """
 
     reason: str
-    """Why they were dropped.
-
-    drop_oldest     evicted from a full queue, or from a `latest_per_key` subscription at its limit
-    drop_newest     arrived while the queue was full
-    latest_per_key  replaced by a newer notification with the same key
-    quota           the durable session's disk quota was full
-    max_deliver     reached the durable session's delivery limit and went to the dead-letter file
-    closed          the durable subscription was closed, so this is not a loss
+    """Why the notifications were dropped. `drop_oldest`: they were evicted from a full queue, or from a
+    `latest_per_key` subscription at its limit. `drop_newest`: they arrived while the queue was full. `latest_per_key`:
+    newer notifications with the same key replaced them. `quota`: the durable session's disk quota was full.
+    `max_deliver`: they reached the delivery limit and went to the dead-letter file. `closed`: the client closed their
+    durable subscription.
     """
     notifications: int
     """How many notifications were dropped."""
     counts: list[tuple[int, int]]
     """(subscription number, count) pairs. A notification is counted for every subscription that it matched."""
     positions: bytes = b""
-    """uint64 positions of dropped notifications that were sent but not acknowledged. They are not redelivered."""
+    """uint64 positions of dropped notifications that were sent but not acknowledged, and will not be redelivered."""
 
 
 class Skipped(Frame, frozen=True, array_like=True, tag=77, gc=False):
     """Reports the readings that a subscription's rule has skipped for one reason since the previous such frame.
 
-    It is sent at most once a minute per subscription and reason, and only to a client that set `Hello.skips`.
+    The broker sends Skipped at most once a minute per subscription and reason, and only to a client that set
+    `Hello.skips`.
     """
 
     number: int
     """The subscription's number."""
     reason: str
-    """Why the rule skipped them: no_key, no_time, no_value, future, late or full."""
+    """Why the rule skipped the readings: no_key, no_time, no_value, future, late or full."""
     count: int
     """The number of skipped readings."""
     detail: str
@@ -588,20 +597,16 @@ class Ping(Frame, frozen=True, array_like=True, tag=71, gc=False):
 class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
     """The broker closes the connection after this frame.
 
-    A client reconnects after the codes in RECONNECT_CODES, and after `expired` if it has a new token. If it has logged
-    in successfully before, it also retries for a while when Hello is answered with `login`.
+    A client reconnects after the codes in RECONNECT_CODES, and after `expired` if it has a new token. A client that has
+    logged in successfully before also retries for a while when Hello is answered with `login`.
     """
 
     code: str
     """Why the connection closes: malformed, version, client_id, timeout, too_large, too_many, over_credit, taken_over,
-    slow, shutdown, or one of these:
-
-    login        authentication failed
-    expired      the login token has expired
-    moved        another connection of the same client instance has taken over
-    redirect     the durable session is stored at the connection point at `address` (host:port)
-    unavailable  the durable session's connection point is not running or not known yet
-    durable      the durable session that Hello requested cannot be provided
+    slow, shutdown, or one of the following codes. `login`: authentication failed. `expired`: the login token has
+    expired. `moved`: another connection of the same client instance has taken over. `redirect`: the durable session is
+    stored by the connection point at `address`. `unavailable`: the durable session's connection point is not running or
+    not known yet. `durable`: the broker cannot provide the durable session that Hello requested.
     """
     reason: str
     """Why the connection closes, as a message for people."""
@@ -612,7 +617,8 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
 class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):
     """This connection point is being removed: open a session at one of `addresses` (host:port), then send Moved here.
 
-    The connection works normally until then. A client that does not migrate eventually receives Bye `shutdown`.
+    The old connection works normally until the client sends Moved. A client that does not migrate eventually receives
+    Bye `shutdown`.
     """
 
     addresses: list[str]
@@ -629,9 +635,10 @@ class Held(Frame, frozen=True, array_like=True, tag=74, gc=False):
 class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
     """A batch of retained publications that match the new subscription `number`, laid out like the Notify frame.
 
-    These frames follow the subscription's Done and precede its first Notify. They preserve each publisher instance's
-    order, may interleave with those of other subscriptions, and count towards Consumed. After SetContext, more may
-    follow that match the new values.
+    NotifyValid frames follow the subscription's Done frame and precede the subscription's first Notify frame. The
+    retained publications arrive in each publisher instance's order, and count towards the total in the Consumed frame.
+    NotifyValid frames for different subscriptions may interleave. After SetContext, the broker may send further
+    retained publications that match the new context values.
     """
 
     number: int
