@@ -133,10 +133,10 @@ class ResultWriter:
 
     def _replacing_key(self, facts: Facts, own: dict[str, Any]) -> str:
         query, what = self._query, REPLACES.get(facts.what, facts.what)
-        if what == "retired":
-            if "state" not in own:
-                return ""  # the device was only counted by `how_many`
+        if what in ("retired", "full") and "state" in own:
             what = own["state"]
+        elif what == "retired":
+            return ""  # the device was only counted by `how_many`
         if query.top is not None and what == "entered":
             what = "reading"  # a device that has left a ranking replaces its ranked reading
         if query.top is not None and (query.distinct or query.latest) is None and what == "reading":

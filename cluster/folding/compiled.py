@@ -251,6 +251,9 @@ class RowMemory:
             return lambda attributes, memory: memory[place].previous  # type: ignore[union-attr]
         if function == "increase":
             return lambda attributes, memory: memory[place].steps.result("sum")  # type: ignore[union-attr]
+        if function == "count" and isinstance(node.span, Readings):
+            length = node.span.count  # a summarised window holds a few values too many
+            return lambda attributes, memory: min(len(_window(memory[place])), length)
         if function in ("first", "last") and node.span is None:
             return lambda attributes, memory: memory[place].newest  # type: ignore[union-attr]
         return lambda attributes, memory: memory[place].result(function)  # type: ignore[union-attr]

@@ -104,7 +104,8 @@ class ReportRule(Rule):
     def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
         """Close a period, and emit the aggregates of the window that ends with it."""
         assert self._calendar is not None, "a period of N readings has no timer"
-        end = self._calendar.period(at_us)
+        # Not the period that contains `at_us`, because a clock change can skip a whole period.
+        end = max(min(row.panes), row.reported) + 1
         report = self._report(row, end, at_us)
         if self._reports_start:
             report.since_us = self._calendar.start_us(end - self._panes)

@@ -110,15 +110,21 @@ class FoldBudget:
 
     @property
     def fill(self) -> float:
-        """The fraction of the allowed bytes that is in use, here or in the parent budget, whichever is higher.
+        """The fraction of the allowed bytes that is in use; see `fill_with`."""
+        return self.fill_with(0)
 
-        For a large user of the parent, the parent counts as full at 7/8, which reserves the rest for small users.
+    def fill_with(self, extra: int) -> float:
+        """Return the fraction of this budget or of its parent, whichever is higher, that `extra` more bytes would fill.
+
+        The parent's last eighth is reserved for its small users. A large user sees the parent as full where the reserve
+        begins. A small user sees only the reserve, so large users cannot affect a small one.
         """
-        fill, parent = self.size / self._max_size, self._parent
+        size, parent = self.size + extra, self._parent
         if parent is None:
-            return fill
-        is_large = self.size > parent._max_size // 128
-        return max(fill, parent.size / parent._max_size * (8 / 7 if is_large else 1))
+            return size / self._max_size
+        eighths = 8 * (parent.size + extra) / parent._max_size
+        is_large = size > parent._max_size // 128
+        return max(size / self._max_size, eighths / 7 if is_large else eighths - 7)
 
 
 def seconds_text(microseconds: int) -> str:
@@ -132,9 +138,13 @@ def overflow(what: str, limit: int) -> RefusedError:
     )
 
 
-def full(at_us: int, loss: str, setting: str, key: Key | None = None) -> RuleResult:
-    """Return the result that notifies the subscriber of what a rule has lost at the limit named by `setting`."""
-    return RuleResult("full", at_us, key=key, values={"reason": f"{loss}, because {setting} is reached"})
+def full(at_us: int, loss: str, setting: str, **more: Scalar) -> RuleResult:
+    """Return the result that notifies the subscriber of what a rule has lost at the limit named by `setting`.
+
+    Args:
+        more: Further attributes of the result. `count` is the number of losses that the result stands for.
+    """
+    return RuleResult("full", at_us, values={"reason": f"{loss}, because {setting} is reached", "count": 1, **more})
 
 
 class Rule:

@@ -67,8 +67,16 @@ def zone_named(name: str) -> ZoneInfo:
         if _ZONE_NAME.fullmatch(name):
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
-        pass
+        if not _has_zones():
+            raise FilterError("this machine has no time zone database: install the Python package tzdata") from None
     raise FilterError(f"unknown time zone {name[:64]!r}: use an IANA name, such as 'Europe/Madrid' or 'UTC'")
+
+
+def _has_zones() -> bool:
+    try:
+        return bool(ZoneInfo.no_cache("Europe/Madrid"))
+    except ZoneInfoNotFoundError:
+        return False
 
 
 def fits_local_clock(span: int | Months) -> bool:

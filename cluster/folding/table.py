@@ -10,12 +10,14 @@ As a client's memory budget fills, its largest consumers give way first, so that
     15/16   new keys are refused
     1       any row that grows must shed state, or is discarded
 
-Each loss of state is reported by a "full" result.
+Each loss is reported by a "full" result. A loss that can recur with every reading is reported once a minute, with a
+count.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from cluster.errors import RefusedError
@@ -29,6 +31,7 @@ from cluster.folding.rows import BYTES_SETTING, Arrival, FoldBudget, FoldLimits,
 from cluster.folding.silence import SilenceRow, WatchedRow
 from cluster.folding.skips import REASONS, Skips
 from cluster.folding.top import TopRow
+from cluster.folding.windows import NEVER
 
 AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
 
@@ -38,7 +41,9 @@ LONG_BUFFER = 16
 SMALL_ROW_SIZE, SMALL_GROWTH = 1024, 32
 """A small row may always grow by a few bytes, as it does when its newest reading has a longer number."""
 NOTICE_GAP_US = 60_000_000
-"""While a reorder buffer keeps overflowing, "full" is repeated at this interval."""
+"""While a loss keeps recurring, "full" is repeated at this interval."""
+KEYS_IGNORED = "new keys are ignored"
+SUMMARISED = "long windows are summarised, so a value can stay in its window 1 % too long"
 
 RowStep = tuple[int, Arrival | None]
 """One input to a key's state, for replay: its time, and the reading or None for a timer."""
@@ -80,7 +85,8 @@ class RowTable:
         """Whether the rule has refused a key, and emitted "full", since it last accepted one."""
         self._has_discarded = False
         """Whether a row was discarded for lack of memory. New keys then wait for more space, or they would follow."""
-        self._overflowed_us: int | None = None
+        self._losses: dict[str, tuple[int, int]] = {}
+        """For each recurring loss: when "full" last reported it, and how often it has occurred since."""
         self.changes: FoldChanges | None = None
         """Changes that are not yet persisted; None if the rule is not durable."""
         self.skips = Skips()
@@ -101,13 +107,15 @@ class RowTable:
         except RefusedError as error:
             if not self._is_keyed:
                 raise
-            return [*before, self._discard(key, at_us, f"folding.parts ({error.reason})")]
+            return before + self._discard(key, at_us, f"folding.parts ({error.reason})")
         for one in results:
             one.late = is_late
         self.keyed(key, results)
         is_empty = self.rule.is_empty(row)
         if known is None and not is_empty and (setting := self._limit_on_new_keys()):
-            results = [] if self.is_full else [full(at_us, "new keys are ignored", setting, key)]
+            if self.is_full:
+                self._losses.setdefault(KEYS_IGNORED, (arrival.time_us, 0))  # it was reported before a restart
+            results = self._report(key, arrival, at_us, KEYS_IGNORED, setting, at_once=not self.is_full)
             self.is_full = True
             self.skips.add("full", REASONS["full"])
         elif known is None and not is_empty:
@@ -119,7 +127,7 @@ class RowTable:
             if self.changes is not None:
                 self.changes.step(key, at_us, arrival)
             if self._update_size(key, row) and self.budget.fill >= SUMMARY_FILL:
-                results += self._shrink(key, row, at_us)
+                results += self._shrink(key, row, arrival, at_us)
         return before + results if before else results
 
     def _limit_on_new_keys(self) -> str:
@@ -130,25 +138,31 @@ class RowTable:
             return BYTES_SETTING
         return "" if self.budget.has_capacity else "folding.client_keys"
 
-    def _shrink(self, key: Key, row: AnyRow, at_us: int) -> list[RuleResult]:
+    def _shrink(self, key: Key, row: AnyRow, arrival: Arrival, at_us: int) -> list[RuleResult]:
         """Reduce a row that has just grown as far as the budget requires, and return the results."""
         size = row.size
+        results: list[RuleResult] = []
         if self.rule.summarise(row):
             self.changed(key)
+            results += self._report(key, arrival, at_us, SUMMARISED, f"half of {BYTES_SETTING}")
         is_large = row.size > LARGE_ROW_SIZE and (self.rule.is_evictable(row) or isinstance(row, PeriodRow))
         if row.size < size or self.budget.fill < (LARGE_FILL if is_large else 1):
-            return []
-        results = self.keyed(key, self.rule.shed(row, at_us))
+            return results
+        results += self.keyed(key, self.rule.shed(row, at_us))
         self.changed(key)
         if key in self.rows and row.size >= size:
             self._has_discarded = True
-            results.append(self._discard(key, at_us, BYTES_SETTING))
+            results += self._discard(key, at_us, BYTES_SETTING)
         return results
 
-    def _discard(self, key: Key, at_us: int, setting: str) -> RuleResult:
+    def _discard(self, key: Key, at_us: int, setting: str) -> list[RuleResult]:
+        """Delete a key's row. Return a "full" result for each of its active alarms, or one if it has none."""
+        alarms = []
         if key in self.rows:
+            alarms = [one.what for one in self.rule.current(self.rows[key]) if one.what in ("entered", "silent")]
             self.remove(key)
-        return full(at_us, "the key's state was discarded", setting, key if self._is_keyed else None)
+        notice = partial(full, at_us, "the key's state was discarded", setting)
+        return self.keyed(key, [notice(state=one) for one in alarms] or [notice()])
 
     def buffer_overflows(self, length: int) -> bool:
         """Return whether a reorder buffer of `length` readings must release its oldest reading to save memory."""
@@ -156,10 +170,18 @@ class RowTable:
 
     def report_overflow(self, key: Key, arrival: Arrival, at_us: int, setting: str = BYTES_SETTING) -> list[RuleResult]:
         """Return the "full" result for a reorder buffer that overflows at a reading, unless one was emitted lately."""
-        if self._overflowed_us is not None and abs(arrival.time_us - self._overflowed_us) < NOTICE_GAP_US:
+        return self._report(key, arrival, at_us, "readings are processed without waiting for earlier ones", setting)
+
+    def _report(
+        self, key: Key, arrival: Arrival, at_us: int, loss: str, setting: str, *, at_once: bool = False
+    ) -> list[RuleResult]:
+        """Count a recurring loss, and return a "full" result with the count if one is due."""
+        reported_us, count = self._losses.get(loss, (NEVER, 0))
+        if not at_once and abs(arrival.time_us - reported_us) < NOTICE_GAP_US:
+            self._losses[loss] = reported_us, count + 1
             return []
-        self._overflowed_us = arrival.time_us
-        return self.keyed(key, [full(at_us, "readings are processed without waiting for earlier ones", setting)])
+        self._losses[loss] = arrival.time_us, 0
+        return self.keyed(key, [full(at_us, loss, setting, count=count + 1)])
 
     @property
     def is_half_full(self) -> bool:

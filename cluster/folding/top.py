@@ -86,6 +86,8 @@ class TopRow(FoldRow, array_like=True, tag=13):
     """The number of the newest reading."""
     pruned_to: int = 0
     """How many candidates the last pruning left."""
+    expired: int = 0
+    """No candidate has this number or a lower one."""
 
     def __post_init__(self) -> None:
         if self.unindexed:
@@ -197,11 +199,13 @@ class TopRule(Rule):
         assert isinstance(self._within, int), "a count window has no timers"
         removed = []
         row.due_us = NEVER
-        for one in row.candidates.values():
-            if one.time_us + self._within > at_us:
-                row.due_us = one.time_us + self._within
-                break
-            removed.append(one)
+        # Iterating over `candidates` would skip the slots of all deleted entries each time, in quadratic total time.
+        for number in range(row.expired + 1, row.count + 1):
+            if (one := row.candidates.get(number)) is not None:
+                if one.time_us + self._within > at_us:
+                    row.due_us, row.expired = one.time_us + self._within, number - 1
+                    break
+                removed.append(one)
         for one in removed:
             row.remove(one)
         return self._changes(row, at_us, None, removed)

@@ -26,6 +26,8 @@ NEVER = 2**62
 """A timestamp in microseconds that is never reached. It means that no timer is set."""
 BUCKETS = 100
 """The number of intervals in a summarised window."""
+RESET_BELOW = 0.9
+"""A counter has been reset if it falls below this fraction of its value, as in Home Assistant's `total_increasing`."""
 
 Number = int | float
 
@@ -350,10 +352,14 @@ def size_of_value(value: Scalar | None) -> int:
 
 
 def counter_step(before: Any, after: Any) -> Any:
-    """Return how much a counter has counted between two values. A decrease means that the counter restarted at 0."""
+    """Return how much a counter has counted between two values.
+
+    A large decrease means that the counter restarted at 0. A small one is noise, and is returned as a negative step,
+    which cancels the step back up.
+    """
     if type(before) not in (int, float) or type(after) not in (int, float):
         return 0
-    return combined("sum", after, -before) if after >= before else max(after, 0)
+    return combined("sum", after, -before) if after >= min(before, RESET_BELOW * before) else max(after, 0)
 
 
 def combined(function: str, older: Any, newer: Any) -> Any:

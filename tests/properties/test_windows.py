@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+import sys
 from datetime import datetime, timedelta
 from itertools import pairwise
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, reset_tzpath
 
 import pytest
 
+from cluster.errors import FilterError
 from cluster.folding.fold import Fold
 from cluster.folding.query_parser import parse_query
 from cluster.folding.rows import FoldLimits
@@ -32,7 +34,8 @@ SHOWN = ", ".join(f"{name}(x) as {name}" for name in (*FUNCTIONS, "increase"))
 def aggregates(values, begin, end):
     """Return the expected report on `values[begin:end]`. The increase includes the step into the window."""
     steps = [
-        after - before if after >= before else after for before, after in pairwise(values[max(begin - 1, 0) : end])
+        after - before if after >= 0.9 * before else after
+        for before, after in pairwise(values[max(begin - 1, 0) : end])
     ]
     return {name: function(values[begin:end]) for name, function in FUNCTIONS.items()} | {"increase": sum(steps)}
 
@@ -154,6 +157,18 @@ def test_calendar_periods_follow_the_local_clock(zone) -> None:
             for before, after in pairwise(moments):
                 before_us, after_us = (round(one.timestamp()) * SECOND for one in (before, after))
                 assert (calendar.end_us(before_us) == after_us) == (label(before) != label(after)), (span, after)
+
+
+def test_a_missing_time_zone_database_is_named(monkeypatch) -> None:
+    monkeypatch.setitem(sys.modules, "tzdata", None)
+    for name in [name for name in sys.modules if name.startswith("tzdata.")]:
+        monkeypatch.delitem(sys.modules, name)
+    reset_tzpath([])
+    try:
+        with pytest.raises(FilterError, match="install the Python package tzdata"):
+            Calendar(DAY, "Africa/Lome")
+    finally:
+        reset_tzpath()
 
 
 @pytest.mark.parametrize("at_us", [-(1 << 61), -1, 1 << 61])

@@ -132,7 +132,9 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         "silent", "back"    readings stopped or resumed (`silent`)
         "urgent"            a reading matched the `urgent` option
         "report"            the values of `show`, which are in `attributes`
-        "full"              a new key was ignored because a limit was reached
+        "full"              the rule lost state or precision at a limit; `attributes` has the `reason` and a `count`
+        "forgotten"         an idle key's state was deleted to free memory
+        "retired"           a device's state was deleted on request
         "restarted"         the rule lost its state, for example with the connection
         """
         return "reading" if self._rule_facts is None else self._rule_facts.what

@@ -6,12 +6,15 @@ import asyncio
 
 import pytest
 
+from tests.unit.conditions.helpers import take, valid
 from tests.unit.connection_point.durable.test_cluster import QUICK, gauge
 from tests.unit.folding.cases import MIDNIGHT_S, MODES, Case, Reading, SimulatedCluster, check, series
 
 HOUR, DAY = 3600, 86_400
 SHORT_DAY = 87 * DAY - HOUR
 """The start of 29 March 2026 in Madrid, a day of 23 hours."""
+NO_MIDNIGHT = 248 * DAY + 4 * HOUR
+"""The start of 6 September 2026 in Santiago, where the clocks jump from 00:00 to 01:00."""
 COUNTER = series("kwh", {10: 1000, 20: 1002, 30: 0, 40: 1, 50: 3}, k="A")
 
 CASES = [
@@ -62,6 +65,20 @@ CASES = [
     ),
     Case("an alarm on a counter", "when increase(kwh, 1h) > 4 per k", COUNTER, "entered 50; left 3620", end_s=2 * HOUR),
     Case(
+        "a counter that steps back a little has not been reset",
+        "show increase(kwh) every 1m per k",
+        series("kwh", {10: 1000, 20: 1002, 30: 1001.5, 40: 1003, 70: 1002.5, 80: 1005, 130: 4}, k="A"),
+        "3; 2; 4",
+        "kwh_increase",
+        end_s=185,
+    ),
+    Case(
+        "a counter that steps back a little raises no alarm",
+        "when increase(kwh, 1h) > 4 per k",
+        series("kwh", {10: 1000, 20: 1002, 30: 1001, 40: 1002, 50: 1001, 60: 1004, 70: 1005}, k="A"),
+        "entered 70",
+    ),
+    Case(
         "a step from the previous reading",
         "only temp - previous(temp) > 5 per k",
         series("temp", {10: 20, 20: 21, 30: 30, 40: 31}, k="A"),
@@ -75,6 +92,23 @@ CASES = [
         f"10 1 {SHORT_DAY - DAY}; 20 23 {SHORT_DAY}",
         "x_mean count since",
         opened_s=SHORT_DAY - HOUR,
+    ),
+    Case(
+        "a local day whose midnight is skipped",
+        "show count() every 1d timezone 'America/Santiago'",
+        series("x", dict.fromkeys([NO_MIDNIGHT - 1, NO_MIDNIGHT, NO_MIDNIGHT + 23 * HOUR - 1], 1)),
+        f"1 {NO_MIDNIGHT}; 2 {NO_MIDNIGHT + 23 * HOUR}",
+        "count at",
+        opened_s=NO_MIDNIGHT - HOUR,
+    ),
+    Case(
+        "a period before one that the clock change skips",
+        "show count() every 2h timezone 'Antarctica/Troll'",
+        series("x", {87 * DAY + 10: 1}),
+        "1",
+        "count",
+        end_s=87 * DAY + 5 * HOUR,
+        opened_s=87 * DAY,
     ),
     Case(
         "calendar months",
@@ -138,5 +172,18 @@ def test_a_client_at_its_limit_is_notified_and_others_are_unaffected(rule, mode)
             await small.publish({"truck": 1, "temp": 9})
             assert (await anext(alarms)).what == "entered"
             await small.subscribe("exists truck then silent 1h per truck")
+
+    asyncio.run(asyncio.wait_for(run(), 20))
+
+
+def test_a_condition_does_not_retain_an_alarm_whose_state_was_discarded():
+    async def run():
+        async with SimulatedCluster(parts=3) as cluster, cluster.connect("c", **QUICK) as client:
+            await client.define("crowd", when="how_many(id) > 1", per="k")
+            results = await client.subscribe("condition == 'crowd'")
+            await client.publish_many([{"k": "B", "id": n} for n in range(2)] + [{"k": "A", "id": n} for n in range(4)])
+            *_, notice = await take(results, 3)
+            assert (notice.what, notice.per, notice.attributes["state"]) == ("full", "A", "entered")
+            assert {(one.what, one.per) for one in await valid(client, "crowd")} - {("full", "A")} == {("entered", "B")}
 
     asyncio.run(asyncio.wait_for(run(), 20))

@@ -98,7 +98,17 @@ def test_long_windows_are_summarised_before_any_key_is_lost() -> None:
     budget = FoldBudget(10**6, 160_000)
     fold = Fold(parse_query("show count(x), mean(x) within 24h per k"), START_US, budget=budget)
     results = [one for results in feed(fold, 6000, key_count=5) for one in results]
-    assert [one.values["x_count"] for one in results] == [number // 5 + 1 for number in range(6000)]
+    reports = [one for one in results if one.what == "report"]
+    assert [one.values["x_count"] for one in reports] == [number // 5 + 1 for number in range(6000)]
+    notices = [one.values["reason"] for one in results if one.what == "full"]
+    assert notices
+    assert all("summarised" in reason for reason in notices)
+
+
+def test_a_summarised_count_window_never_counts_more_than_its_length() -> None:
+    readings = [(time, {"x": 1}) for time in range(400)]
+    results = play("when count(x, 300 readings) == 300 per all", readings, limits=FoldLimits(parts=50))
+    assert changes(results) == ["entered 299"]
 
 
 def test_a_key_that_fills_the_memory_loses_only_its_own_state() -> None:
@@ -120,6 +130,34 @@ def test_large_clients_leave_space_for_a_small_one() -> None:
     small = Fold(parse_query("when x > 0 per k"), START_US, budget=FoldBudget(10**6, 300_000, point))
     assert [one.what for results in feed(small, 1) for one in results] == ["entered"]
     assert point.size <= 400_000
+
+
+@pytest.mark.parametrize("rule", ["when count(x, 150s) > 150 per k", "when x < 0 per k at time late 1m"])
+def test_a_small_client_stays_exact_while_large_ones_are_at_the_limit(rule) -> None:
+    point = FoldBudget(10**6, 12_800_000)
+    point.add(0, 12_800_000 * 7 // 8)
+    fold = Fold(parse_query(rule), START_US, budget=FoldBudget(10**6, 10**6, point))
+    assert [one for results in feed(fold, 400, key_count=1) for one in results] == []
+
+
+def test_many_small_clients_stay_within_the_limit_of_the_connection_point() -> None:
+    point = FoldBudget(10**6, 1_280_000)
+    point.add(0, 1_280_000 * 7 // 8)
+    for _ in range(25):
+        for _ in feed(Fold(parse_query("silent 1d per id"), START_US, budget=FoldBudget(10**6, 10**6, point)), 20):
+            pass
+    assert 1_250_000 < point.size < 1_280_000 + 25 * 3000, "a rule without keys is limited when it is opened"
+
+
+@pytest.mark.parametrize(
+    ("rule", "limits", "first"),
+    [("silent 1d per id", FoldLimits(keys=5), 5), ("only x < 0 ordered", FoldLimits(parts=5), 5)],
+)
+def test_a_lasting_overflow_is_reported_each_minute_with_a_count(rule, limits, first) -> None:
+    fold = Fold(parse_query(rule), START_US, limits)
+    notices = [one for results in feed(fold, 130) for one in results]
+    seen = [((one.at_us - START_US) // SECOND, one.values["count"]) for one in notices]
+    assert seen == [(first, 1), (first + 60, 60), (first + 120, 60)]
 
 
 def test_full_is_emitted_again_after_there_was_space() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 
 import pytest
@@ -13,6 +14,15 @@ from tests.unit.conversation import conversation
 from tests.unit.folding.cases import MODES, Case, SimulatedCluster, check, series
 
 READINGS = series("x", {10: 1, 50: 2, 70: 3, 110: 4, 130: 5}, k="A")
+
+
+async def scale(cluster, connection_points):
+    """Scale a cluster while its simulated clock runs."""
+    scaling = asyncio.create_task(cluster.admin.scale(connection_points=connection_points))
+    while not scaling.done():
+        await cluster.wait_until(cluster.second + 0.04)
+        await asyncio.sleep(0.002)
+    await scaling
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -71,6 +81,25 @@ async def test_a_reconnect_does_not_extend_the_lifetime_of_an_ordinary_subscript
         stream = await client.subscribe("x > 0", lifetime=0.1)
         await cluster.restart([client])
         assert [one async for one in stream] == []
+
+
+@pytest.mark.parametrize("text", ["x > 0 then lifetime 1m", "x > 0 then silent 1h per k lifetime 1m"])
+@conversation
+async def test_a_lifetime_and_a_retirement_continue_at_another_connection_point(text):
+    async with SimulatedCluster() as cluster:
+        await scale(cluster, 2)
+        async with cluster.connect("c", durable=True, connection_point=1, **QUICK) as client:
+            stream = await client.subscribe(text)
+            alarms = await client.subscribe(silent="50s", per="k")
+            await client.publish_many([{"k": "A"}, {"k": "B"}])
+            assert await alarms.retire(k="A")
+            await cluster.wait_until(40)
+            await scale(cluster, 1)
+            await cluster.wait_until(70)
+            await client.publish({"x": 1})
+            assert [one async for one in stream] == []
+            results = [await anext(alarms) for _ in range(2)]
+            assert [(one.what, one.per) for one in results] == [("retired", "A"), ("silent", "B")]
 
 
 @conversation
