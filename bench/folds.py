@@ -123,8 +123,8 @@ def traced(rule: str, stream: Matches, budget: FoldBudget | None = None) -> tupl
     return sizes
 
 
-def growth(keys: int, seed: int, repeats: int, names: list[str]) -> dict[str, object]:
-    """Measure the named rules of GROWING with a number of keys."""
+def growth(keys: int, seed: int, repeats: int, names: list[str], *, trace: bool) -> dict[str, object]:
+    """Measure the named rules of GROWING with a number of keys. `trace` also measures their memory."""
     stream, limit = readings(3 * keys, keys, seed, has_time=True), FoldingSettings().client_bytes
     gc.collect()
     gc.freeze()  # so that garbage collections scan only the rule's state, and not the prepared readings
@@ -133,11 +133,13 @@ def growth(keys: int, seed: int, repeats: int, names: list[str]) -> dict[str, ob
     for name in names:
         rule = GROWING[name]
         seconds[name] = min(timeit.repeat(partial(fold_all, rule, stream), gc.enable, time.process_time, repeats, 1))
+        results[f"{keys}_{name}_us"] = round(seconds[name] / len(stream) * 1e6, 2)
+        if not trace:
+            continue
         budget = FoldBudget(10**6, limit)
         peak = traced(rule, stream, budget)[1]
         assert budget.size == 0, "closing a rule releases its budget"
         results |= {
-            f"{keys}_{name}_us": round(seconds[name] / len(stream) * 1e6, 2),
             f"{keys}_{name}_bytes": round(traced(rule, stream)[0] / keys),
             f"{keys}_{name}_limited_mb": round(peak / 2**20, 1),
         }
@@ -197,13 +199,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--directory", help="directory for the session store (default: a temporary one)")
     parser.add_argument("--growth", metavar="KEYS,...", help="measure growth at these numbers of keys instead")
     parser.add_argument("--rules", nargs="+", choices=GROWING, default=list(GROWING), help="the rules for --growth")
+    parser.add_argument("--time-only", action="store_true", help="with --growth, skip the slow tracing of memory")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     results: dict[str, object] = {}
     if options.growth:
         for keys in options.growth.split(","):
-            results |= growth(int(keys), options.seed, options.repeats, options.rules)
+            results |= growth(int(keys), options.seed, options.repeats, options.rules, trace=not options.time_only)
         show({**results, **environment()}, as_json=options.json)
         return 0
     stream = readings(options.matches, options.keys, options.seed)

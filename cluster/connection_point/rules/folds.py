@@ -41,10 +41,11 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError, RefusedError
 from cluster.folding.clocks import StepDetector
+from cluster.folding.event_time import CLOCK_SIZE
 from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
-from cluster.folding.rows import ROW_SIZE, Arrival, FoldBudget, FoldLimits, RuleResult
+from cluster.folding.rows import BYTES_SETTING, ROW_SIZE, Arrival, FoldBudget, FoldLimits, RuleResult
 from cluster.messages import COORDINATOR_PEER, Send, ValidPublication
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 from cluster.messages.ids import SESSION_MASK
@@ -121,17 +122,19 @@ class Folds:
         """Raise FilterError if the client does not support rules, or if the memory budget allows no new rule."""
         if not session.knows_folds:
             raise FilterError("this client is too old for rules ('then ...')")
-        budget = self._budgets[session.key][0] if session.key in self._budgets else self._budget
-        if number not in session.folds and not budget.has_capacity:
+        budget = self._budgets[session.key][0] if session.key in self._budgets else self._new_budget()
+        if number not in session.folds and (not budget.has_capacity or budget.fill >= 1):
             raise FilterError("the memory limit for rule state is reached", limit=self._client_bytes)
         former = session.folds.get(number)
-        if former is None or former.query != query:
-            used = self._budgets[session.key][0].size if session.key in self._budgets else 0
-            used -= 0 if former is None or former.fold is None else former.fold.size
-            expected = len(query.expected_keys())
-            if expected and used + expected * ROW_SIZE > self._client_bytes:
-                reason = "the keys of 'expect' do not fit in the memory limit for rule state (folding.client_bytes)"
+        if (former is None or former.query != query) and (expected := len(query.expected_keys())):
+            needed = expected * (ROW_SIZE if query.at is None else ROW_SIZE + CLOCK_SIZE)
+            freed = 0 if former is None or former.fold is None else former.fold.size
+            if budget.fill_with(needed - freed) > 1:
+                reason = f"the keys of 'expect' do not fit in the memory limit for rule state ({BYTES_SETTING})"
                 raise FilterError(reason, limit=self._client_bytes)
+
+    def _new_budget(self) -> FoldBudget:
+        return FoldBudget(self._client_keys, self._client_bytes, self._budget)
 
     def open(
         self, session: Session, number: int, query: Query | None, *, filter: str, again: bool, valid: bool
@@ -165,7 +168,7 @@ class Folds:
             self.store.listens(self._clock.time_us)
         if session.key not in self._budgets:
             self._budgets[session.key] = (
-                FoldBudget(self._client_keys, self._client_bytes, self._budget),
+                self._new_budget(),
                 FoldBudget(1, self._client_bytes, self._backlog_budget),
             )
         if session.folded_under is None:

@@ -344,9 +344,12 @@ def test_rules_beyond_the_memory_of_a_client_are_refused() -> None:
     assert edge.heard(connection) == [frames.Done(9), frames.Done(10)]
 
 
-def test_expected_keys_beyond_the_memory_limit_are_refused() -> None:
-    edge, connection = edge_with(KNOWING, folding=FoldingSettings(client_bytes=4000))
-    edge.say(connection, frames.Subscribe(1, 1, f"* then silent 1m expect {tuple(range(20))} per k", "block"))
+@pytest.mark.parametrize(
+    ("limit", "option"), [({"client_bytes": 4000}, ""), ({"bytes": 8000}, ""), ({"client_bytes": 12_000}, " at t")]
+)
+def test_expected_keys_beyond_the_memory_limit_are_refused(limit, option) -> None:
+    edge, connection = edge_with(KNOWING, folding=FoldingSettings(**limit))
+    edge.say(connection, frames.Subscribe(1, 1, f"* then silent 1m expect {tuple(range(20))} per k{option}", "block"))
     (refusal,) = edge.heard(connection)
     assert "the keys of 'expect' do not fit" in refusal.reason
 
