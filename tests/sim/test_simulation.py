@@ -97,7 +97,7 @@ def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
 
 
 def test_a_failing_seed_prints_its_trace_and_how_to_replay_it() -> None:
-    command = [sys.executable, "-m", "tests.sim", "--seeds", "1", "--replay", "0", "--mutant", "rejections-untold"]
+    command = [sys.executable, "-m", "tests.sim", "--seeds", "1", "--replay", "1", "--mutant", "rejections-untold"]
     replayed = subprocess.run(command, capture_output=True, text=True, check=False)
     assert replayed.returncode != 0
     assert "was not rejected" in replayed.stderr
