@@ -98,7 +98,7 @@ class Entry(msgspec.Struct, kw_only=True):
     """Why the request is waiting, or was refused or aborted."""
     operation: int | None = None
     repeats: int = 1
-    """Number of consecutive equal decisions that this entry represents. `decision` is the latest."""
+    """How many times in a row the same decision was made. `decision` holds the latest one."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -125,7 +125,7 @@ class Controller:
         self._now_s: float | None = None
         """The autoscaler's clock in seconds. It starts at Unix time and advances by each metrics interval's length."""
         self._since_s = 0.0
-        """Monotonic time of the first decision in the latest entry."""
+        """When the newest run of identical scaling decisions began, on the monotonic clock."""
         self._entries: deque[Entry] = deque(maxlen=KEPT)
         self._requested: Entry | None = None
         self._asked_s = 0.0

@@ -53,7 +53,7 @@ from cluster.messages import MATCHER
 HORIZON_S = 30.0
 """How far ahead to forecast the load until the duration of a resize has been measured."""
 BETWEEN = "between evaluations"
-"""The reason (`Decision.held`) given for not scaling when the next evaluation is not due yet."""
+"""The reason reported for not scaling when the next policy evaluation is not due yet."""
 PLACEMENTS = 50
 """Number of recent resize durations used to choose how far ahead to forecast the load."""
 
@@ -227,7 +227,11 @@ class Decider:
         return signals.placeable if self.policy.guards.require_placeable else None
 
     def _ordered(self) -> list[str]:
-        """Return the order in which to size the layers: matchers first, and each after any it is proportional to."""
+        """Return the layers in the order in which their sizes are decided.
+
+        Matchers come first, except that a layer with a ratio trigger always follows the layer that the trigger refers
+        to.
+        """
         ordered: list[str] = []
 
         def add(layer: str) -> None:
@@ -344,7 +348,10 @@ def _slo_asks(decision: LayerDecision) -> bool:
 
 
 def _cut(decision: LayerDecision, target: int, word: str, reason: str, grid: Grid | None = None) -> LayerDecision:
-    """Return the scaling decision with its target size limited to `target`. `grid` defaults to the current grid."""
+    """Return a copy of a scaling decision with a different target size.
+
+    `grid` defaults to the current grid.
+    """
     stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=word)
     grid = grid or decision.grid
     more = decision.why_not_more if decision.target <= target else f"transition: {reason}"

@@ -94,7 +94,10 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     rate: float | None = None
     forecast_rate: float | None = None
     slo_left: dict[str, float] = {}
-    """Per latency objective, the fraction of the error budget left in its slow alert window; negative if overspent."""
+    """The remaining fraction of each latency objective's error budget.
+
+    It is measured over the window of the slow burn rate alert, and is negative if the budget is overspent.
+    """
     slo_burn: dict[str, dict[str, float]] = {}
     """The error budget burn rate per objective and window (`fast`, `slow`)."""
     slo_ms: dict[str, float] = {}
@@ -156,7 +159,10 @@ class Capacity(Protocol):
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Return the smallest layer size that stays within `utilization`, choosing from `grids` or up to `limit`."""
+        """Return the fewest processes that keep the layer at or below the target utilisation.
+
+        The candidates are `grids` if given, and otherwise the sizes up to `limit`.
+        """
         ...
 
     def can_help(
@@ -166,7 +172,10 @@ class Capacity(Protocol):
         ...
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate the fractions of time a matcher spends on matching and on subscription changes. Never None."""
+        """Estimate how busy a matcher is with matching and with subscription changes.
+
+        Unlike the predictions, this estimate is available even without enough data.
+        """
         ...
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:

@@ -8,7 +8,10 @@ from autoscaler.decision import Decision
 from cluster.metrics.series import Values
 
 TOTAL = "decision"
-"""In the metric of each trigger's proposed layer size, the `trigger` label that marks the final decision."""
+"""The value of the Prometheus label `trigger` that marks a layer's final target size.
+
+In `kittiwake_desired_replicas`, the other values of this label name the trigger that proposed a size.
+"""
 
 
 class DecisionMetrics:
@@ -21,7 +24,10 @@ class DecisionMetrics:
         self._evaluated: Decision | None = None
 
     def add(self, decision: Decision) -> None:
-        """Count a scaling decision. Do not pass the empty decisions made between two policy evaluations."""
+        """Update the metrics with a scaling decision.
+
+        Do not pass the empty decisions made between two policy evaluations.
+        """
         self._last = decision
         if not decision.layers:
             return

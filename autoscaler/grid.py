@@ -66,7 +66,10 @@ def grid_of(sizes: Mapping[str, int]) -> Grid:
 
 
 class Work(NamedTuple):
-    """The fractions of time that a partition's only matcher spends on publications and on subscription changes."""
+    """A matcher's utilisation, split into matching publications and applying subscription changes.
+
+    Both values assume that the partition has only one matcher.
+    """
 
     matching: float
     changing: float
@@ -99,7 +102,10 @@ class Bounds(NamedTuple):
         return any(self.shapes())
 
     def with_partitions(self, count: int) -> Bounds:
-        """Return these bounds with `min_partitions` raised to `count`, or as far as the other limits allow."""
+        """Return a copy of these limits that requires at least `count` partitions.
+
+        If the other limits do not allow that many, it requires as many as they allow.
+        """
         for partitions in range(min(count, self.most), self.min_partitions, -1):
             if (raised := self._replace(min_partitions=partitions)).allow_any():
                 return raised

@@ -174,9 +174,10 @@ class SplitMerge(Settings, frozen=True, tag_field="type", tag="split_merge"):
 
 
 class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
-    """Sizes the layer as its total subscriptions (matchers only) or resident bytes / target_per_replica.
+    """A scaling trigger that sizes a layer by its memory use or, for matchers, its subscription count.
 
-    For matchers the total counts one copy of each partition, and the result is the minimum number of partitions.
+    The size is the layer's total resident bytes or subscriptions / target_per_replica. For matchers the total counts
+    one copy of each partition, and the result is the minimum number of partitions.
 
     target_per_replica: the desired number of subscriptions or bytes per slice, depending on `metric`.
     """
@@ -186,7 +187,9 @@ class MemoryUse(Settings, frozen=True, tag_field="type", tag="memory"):
 
 
 class ConnectionCount(Settings, frozen=True, tag_field="type", tag="connections"):
-    """Sizes the connection point layer as connected clients / target_per_replica. Existing clients do not move.
+    """A scaling trigger that sets the number of connection points from the number of connected clients.
+
+    The size is connected clients / target_per_replica. Existing clients do not move.
 
     target_per_replica: the desired number of clients per connection point.
     """
@@ -255,7 +258,9 @@ class Behavior(Settings, frozen=True):
 
 
 class Tolerance(Settings, frozen=True):
-    """The layer keeps its size while the unrounded proposal differs from it by at most this fraction.
+    """How far a proposed size may differ from the current size without causing a resize.
+
+    The proposal is compared before it is rounded.
 
     up: the largest proposed growth that is ignored, as a fraction of the current size.
     down: the largest proposed shrinking that is ignored, as a fraction of the current size.
@@ -329,7 +334,9 @@ class LayerPolicies(Settings, frozen=True):
 
 
 class Scheduled(Settings, frozen=True):
-    """Keeps a layer at `min_replicas` or more for `for_s` after each match of `cron`, in the policy's timezone.
+    """A schedule entry that guarantees a layer a minimum size at recurring times.
+
+    The layer has `min_replicas` or more for `for_s` after each match of `cron`, in the policy's timezone.
 
     cron: when the period starts, as a cron expression with five fields, such as `0 7 * * 1-5`.
     layer: the layer to scale, which is `connection_point`, `access_point`, `matcher` or `exit_point`.
@@ -438,7 +445,7 @@ class FallbackReplicas(Settings, frozen=True):
 
 
 class Fallback(Settings, frozen=True):
-    """The size to use when a layer's triggers have had no signals for `failure_threshold` consecutive evaluations.
+    """The size to use for a layer when the metrics (signals) for its triggers are missing.
 
     behavior: as in KEDA; `current` keeps the size. A fallback never shrinks a layer.
     failure_threshold: how many consecutive evaluations without signals activate the fallback.

@@ -119,7 +119,10 @@ def json_schema() -> dict[str, Any]:
 def _type_errors(
     document: Lines, value: Any, kind: inspect.Type, path: Path, hint: Any = None
 ) -> Iterator[tuple[Path, str]]:
-    """Yield every unknown key, unknown trigger type, missing key and invalid value; msgspec stops at the first.
+    """Check a policy value against its type, and yield the key path and message of every error.
+
+    msgspec alone would stop at the first error. The errors are unknown keys, unknown trigger types, missing keys and
+    invalid values.
 
     Args:
         kind: The expected type, as described by `msgspec.inspect`.

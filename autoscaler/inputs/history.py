@@ -19,11 +19,17 @@ from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals
 from cluster.messages import MATCHER
 
 FRESH: Final = 2
-"""A broker process counts as reporting only if it sent metrics in one of this many latest intervals."""
+"""How many of the latest metrics intervals count as recent.
+
+A broker process counts as reporting only if it sent metrics in one of them.
+"""
 
 
 SURGE: Final = 1.5
-"""The load is surging if the publication rate of each of the last FRESH intervals is this many times the mean."""
+"""The factor by which the publication rate must exceed its mean to count as a load surge.
+
+The rate must be that high in each of the last FRESH intervals.
+"""
 STEADY: Final = 30
 """Length of the long-term average of each process's utilisation, in look-back periods."""
 
@@ -100,7 +106,7 @@ class History:
 
     @property
     def rising(self) -> bool:
-        """Whether the latest interval may be the start of a surge, which the next interval has yet to confirm."""
+        """Whether the publication rate has just jumped, but not yet for long enough to count as a surge."""
         newest, mean = self.last.publications_per_s, self.rate()
         return newest is not None and bool(mean) and newest >= SURGE * (mean or 0.0) and self.surge() == 1.0
 

@@ -216,9 +216,10 @@ def _difference(earlier: Report | None, report: Report, key: str) -> Histogram |
 
 
 def _publications_each(layer: str, counters: Mapping[str, int]) -> float:
-    """Return the average publications per message to this layer, for converting a backlog to publications.
+    """Return the average number of publications in each message that this layer receives.
 
-    The backlog of connection points consists of notifications and replies, and is not converted.
+    This converts a backlog from messages to publications. The backlog of connection points consists of notifications
+    and replies, and is not converted.
     """
     if layer == CONNECTION_POINT:
         return 1.0

@@ -86,7 +86,10 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     transition: bool = False
     """Whether a scale, replace or recovery operation ran at any time in the interval."""
     placeable: int | None = None
-    """How many more broker processes Ray has resources for. None if unknown, or if they reserve no resources."""
+    """How many more broker processes the Ray cluster has room for.
+
+    None if this is unknown, or if broker processes reserve no resources.
+    """
     cores: float | None = None
     """Total cores of all nodes."""
     nodes: tuple[NodeSignals, ...] = ()

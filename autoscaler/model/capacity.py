@@ -33,7 +33,10 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 NOISE_FLOOR = 0.01
 NOISE_SHARE = 0.05
-"""The assumed standard deviation of a measured utilisation is NOISE_FLOOR + NOISE_SHARE * that utilisation."""
+"""The relative noise assumed in a utilisation measurement.
+
+The measurement's standard deviation is NOISE_FLOOR + NOISE_SHARE * the utilisation.
+"""
 
 OVERLOAD_NOISE = 0.2
 """The measurement noise (standard deviation) assumed for the utilisation of an overloaded layer."""
@@ -75,7 +78,7 @@ class Observation(NamedTuple):
     mean: Mapping[str, float]
     busiest: Mapping[str, float]
     overload: tuple[Load, float] | None = None
-    """If the matchers were overloaded, the load that they did process and their mean busy fraction.
+    """The matchers' throughput and mean utilisation while overloaded, or None if they were not overloaded.
 
     A flood of subscription changes produces only such observations. Without them the model would add copies, which do
     not help.
@@ -203,7 +206,10 @@ class CapacityModel:
         return {layer: dict(zip(NAMES[layer], self._fits[layer].solve(), strict=True)) for layer in LAYERS}
 
     def skew(self, layer: str, count: int) -> float:
-        """Return the ratio of the busiest process's load to the average, in a layer of `count` (at least 1.0)."""
+        """Return a layer's load imbalance: the load of its busiest process divided by the average.
+
+        `count` is the layer's number of processes. The result is at least 1.0.
+        """
         return max(1.0, self._skews[layer]) if count > 1 else 1.0
 
     # Predictions for a size
@@ -214,12 +220,18 @@ class CapacityModel:
         return self.seconds(layer, sizes, load) * load.publications_per_s + wakes(layer, sizes, load) * values[-1]
 
     def seconds(self, layer: str, sizes: Sizes, load: Load) -> float:
-        """Predict an average process's busy seconds per publication entering the cluster, without idle wake-ups."""
+        """Predict the processing time per publication for an average process of the layer.
+
+        The time is divided by all publications that enter the cluster, and excludes the cost of waking from idle.
+        """
         row = terms(layer, sizes, load)
         return sum(term * value for term, value in zip(row, self._fits[layer].solve(), strict=False))
 
     def work(self, partitions: int, load: Load) -> Work:
-        """Predict the fractions of time a partition's only matcher spends on matching and on subscription changes."""
+        """Predict how busy a matcher is with matching and with subscription changes.
+
+        The prediction assumes one matcher per partition.
+        """
         sizes, rate = {MATCHER: partitions}, load.publications_per_s
         matching = rate * self.seconds(MATCHER, sizes, load._replace(changes_per_s=0.0))
         return Work(matching, rate * self.seconds(MATCHER, sizes, load) - matching)
@@ -276,7 +288,7 @@ class CapacityModel:
         return Need(count, _keep(count, skew * (fixed + shared / count), load, target))
 
     def grids(self, bounds: Bounds, load: Load) -> list[Grid]:
-        """Return the matcher grids (partitions x copies) that are worth their size at this load, smallest first."""
+        """Return the most efficient combinations of matcher partitions and copies for this load, smallest first."""
         return efficient_grids(bounds, lambda partitions: self.work(partitions, load))
 
     def grid_need(self, grids: Sequence[Grid], load: Load, target: float) -> Need:

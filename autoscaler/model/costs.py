@@ -39,7 +39,10 @@ from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 WAKES: Final = 1000.0
-"""Publications per second at which half of them find a broker process idle, and so cost it a wake-up."""
+"""A parameter for modelling how often a broker process wakes from idle.
+
+At this many publications per second, half of them find the process idle and cost it a wake-up.
+"""
 
 Sizes = Mapping[str, int]
 """The process count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
@@ -63,9 +66,10 @@ PRIOR: Final[Coefficients] = {
 
 SPREAD: Final = 30.0
 WAKE_SPREAD: Final = 2.0
-"""How uncertain the default processing and wake-up costs are: standard deviations, as multiples of the default.
+"""The uncertainty of the default cost estimates, for processing (SPREAD) and for waking from idle (WAKE_SPREAD).
 
-A subscription may cost a hundred times the default (string patterns), but a wake-up costs about the same everywhere.
+Each is a standard deviation, as a multiple of the default. A subscription may cost a hundred times the default (string
+patterns), but a wake-up costs about the same everywhere.
 """
 
 FLOOR: Final = 0.3
@@ -95,9 +99,10 @@ class Load(NamedTuple):
 
 
 def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
-    """Return how much of each kind of work one process of the layer does per publication entering the cluster.
+    """Return the terms of the layer's linear cost formula, one for each cost coefficient.
 
-    Their dot product with the cost coefficients (NAMES, without the wake-up cost `w`) is its busy time per publication.
+    Each term is the amount of one kind of work that a process does per publication entering the cluster. Their dot
+    product with the cost coefficients (NAMES, without the wake-up cost `w`) is its busy time per publication.
     """
     count, partitions, rho = sizes[layer], partitions_of(sizes), load.notifications_per_publication
     changes = load.changes_per_s / load.publications_per_s if load.publications_per_s else 0.0
@@ -113,7 +118,10 @@ def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
 
 
 def wakes(layer: str, sizes: Sizes, load: Load) -> float:
-    """Return how many times per second a load wakes an unsaturated broker process from idle."""
+    """Estimate how many times per second a broker process wakes from idle.
+
+    The estimate assumes that the process is not saturated.
+    """
     events = load.publications_per_s + load.changes_per_s
     copies = sizes[MATCHER] / partitions_of(sizes) if layer == MATCHER else 1.0
     return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES)
@@ -129,7 +137,10 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def load(self) -> Load:
-        """The summary as a load, assuming the worst case of one notification per match."""
+        """This workload summary, converted to the capacity model's `Load` type.
+
+        It assumes the worst case of one notification per match.
+        """
         return Load(self.publications_per_second, self.subscriptions, self.matches_per_publication)
 
     def check(self) -> None:

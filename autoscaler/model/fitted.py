@@ -23,13 +23,19 @@ LEAST_OBSERVATIONS: Final = 5
 
 OFF_POINTS: Final = 0.1
 OFF_SHARE: Final = 0.3
-"""A predicted utilisation is used only if its error is within OFF_POINTS (absolute) or this fraction (relative)."""
+"""The largest acceptable error of a utilisation prediction, in absolute terms and relative to the prediction.
+
+A prediction is used if it is within either limit.
+"""
 
 RECENT: Final = 0.02
 """Weight of one interval in the moving average of notifications per publication."""
 
 CHANGE_INTERVALS: Final = 10
-"""Intervals in the average of subscription changes. Kept short, so that the burst at start-up soon drops out."""
+"""Number of metrics intervals over which the rate of subscription changes is averaged.
+
+It is small, so that the burst of subscriptions at start-up soon drops out.
+"""
 
 GAIN: Final = 0.01
 """Minimum relative capacity increase for additional processes to count as helpful."""
@@ -50,7 +56,10 @@ class FittedCapacity:
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
     def observe(self, now_s: float, signals: Signals) -> None:
-        """Train the model on one interval's metrics, unless it had a resize or its publication rate is missing."""
+        """Train the model on the metrics of one interval.
+
+        An interval with a resize or without a publication rate is skipped.
+        """
         if not signals.transition and (changes := signals.changes_per_s) is not None:
             self._changes.append(changes)
         seen = observation(signals)
@@ -63,12 +72,18 @@ class FittedCapacity:
         self.speedups.observe(seen, self.model)
 
     def load(self, rate: float, subscriptions: int) -> Load:
-        """Return the load at this publication rate, with the recently observed notification and change rates."""
+        """Build the capacity model's input for a given publication rate and subscription count.
+
+        The notifications per publication and the rate of subscription changes come from recent measurements.
+        """
         changes = sum(self._changes) / max(len(self._changes), 1)
         return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate the fractions of time a matcher spends on matching and on subscription changes, even if unsure."""
+        """Estimate how busy a matcher is with matching and with subscription changes.
+
+        Unlike the predictions, this estimate is available even without enough data.
+        """
         return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:
@@ -113,7 +128,10 @@ class FittedCapacity:
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Return the smallest layer size within `utilization`. Ignores idle wake-ups, which decrease under load."""
+        """Return the fewest processes that keep the layer at or below the target utilisation.
+
+        The cost of waking from idle is ignored, because it decreases under load.
+        """
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
@@ -151,7 +169,10 @@ class FittedCapacity:
         return self.speedups.results(self.model)
 
     def _useful(self, layer: str, steps: Sequence[Mapping[str, int]], load: Load) -> int:
-        """Return the first layer size in the ascending `steps` beyond which capacity barely increases."""
+        """Return the layer size beyond which more processes add almost no capacity.
+
+        `steps` holds the candidate sizes in ascending order.
+        """
         for sizes, grown in itertools.pairwise(steps):
             if self.model.capacity(layer, grown, load) <= self.model.capacity(layer, sizes, load) * (1 + GAIN):
                 return sizes[layer]

@@ -21,10 +21,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 RECENT = 200.0
-"""Number of recent measurements that count per cluster size: about seven minutes at one per two seconds."""
+"""How many recent measurements the fit takes into account for each cluster size.
+
+That is about seven minutes, at one measurement every two seconds.
+"""
 
 HALF_LIFE = 40_000.0
-"""Number of measurements after which those of an unused cluster size lose half their weight: about a day."""
+"""The half-life of old measurements' weight in the fit, counted in new measurements.
+
+It applies to cluster sizes that are no longer in use, and corresponds to about a day.
+"""
 
 STALE = 20
 """Maximum number of new measurements before the cost coefficients are fitted again."""
@@ -46,7 +52,10 @@ class Cell:
     rows: float = 0.0
     """Effective number of measurements at this cluster size, after decay."""
     touched: int = 0
-    """When this cluster size was last measured, counted in measurements of all sizes."""
+    """The sequence number of the latest measurement at this cluster size.
+
+    All cluster sizes share one sequence.
+    """
 
 
 @dataclass
@@ -126,7 +135,9 @@ class LeastSquares:
 
 
 def _minimum(products: Floats, targets: Floats, guess: tuple[int, ...]) -> tuple[Floats, tuple[int, ...]]:
-    """Minimise `phi @ products @ phi / 2 - targets @ phi` subject to phi >= 0; return phi and its non-zero indexes.
+    """Solve a non-negative least squares problem. Return the solution and the indexes of its non-zero entries.
+
+    The solution `phi` minimises `phi @ products @ phi / 2 - targets @ phi` subject to phi >= 0.
 
     Args:
         products: A positive definite matrix.

@@ -57,7 +57,10 @@ class Queues:
 
 @dataclass(frozen=True)
 class Passed:
-    """The result of one simulation step: each layer's throughput, and its queueing seconds at the start and end."""
+    """Each layer's throughput and queueing delay in one simulation step.
+
+    `waits` holds the delay in seconds at the start and at the end of the step.
+    """
 
     through: dict[str, float]
     waits: dict[str, tuple[float, float]]
@@ -150,10 +153,11 @@ def spread_over(count: int, below: Sequence[float]) -> Histogram:
 
 
 def later(counts: Histogram, wait_s: tuple[float, float], extra_ms: float) -> list[float]:
-    """Add latency to every sample of a histogram, and return the fraction of samples below each bucket bound.
+    """Shift a latency histogram by an extra delay, and return its cumulative distribution.
 
-    The added latency is a wait that changes linearly from `wait_s[0]` to `wait_s[1]`, plus an exponentially distributed
-    time with mean `extra_ms`. Samples are assumed to be uniform within a bucket.
+    The result is the fraction of samples below each bucket bound. The added latency is a wait that changes linearly
+    from `wait_s[0]` to `wait_s[1]`, plus an exponentially distributed time with mean `extra_ms`. Samples are assumed to
+    be uniform within a bucket.
     """
     parts = 16 if extra_ms > 0.1 else 1
     times = -extra_ms * np.log(1 - (np.arange(parts) + 0.5) / parts)

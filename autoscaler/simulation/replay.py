@@ -50,7 +50,10 @@ OPERATION_S: Final = 5.0
 """The assumed duration of a resize if the recording contains none."""
 
 SPARE: Final = 0.75
-"""Up to this utilisation of its busiest process, a cluster's latency is assumed to include no queueing."""
+"""The highest utilisation at which a cluster counts as lightly loaded.
+
+While its busiest process stays within this, the latency is assumed to include no queueing.
+"""
 
 SATURATED: Final = 0.95
 OFF: Final = (0.5, 2.0)
@@ -252,7 +255,11 @@ class _Cluster:
         return Load(rate, self._subscriptions, notifications / rate if rate else 0.0, signals.changes_per_s or 0.0)
 
     def _learn(self, signals: Signals) -> None:
-        """Update the model's correction factors, and save the latency histograms if the cluster was lightly loaded."""
+        """Calibrate the simulation against one interval of recorded metrics.
+
+        This updates the factors that correct the model's predictions. If the cluster was lightly loaded, its latency
+        histograms are saved too.
+        """
         if signals.transition or not signals.publications_per_s:
             return
         load = self._load(signals)
@@ -297,7 +304,7 @@ class _Cluster:
         )
 
     def _headroom(self, signals: Signals) -> int:
-        """Return how many more processes would fit on the nodes: the recorded number, adjusted for simulated sizes."""
+        """Return how many more processes would fit on the simulated cluster's nodes."""
         more = sum(signals.sizes.values()) - sum(self.resizing.slices.values())
         return max(0, (signals.placeable or 0) + more)
 
@@ -334,7 +341,10 @@ class _Cluster:
         return found
 
     def _slower(self, signals: Signals, load: Load) -> float:
-        """Return the ratio of the match time with the simulated partition count to that with the recorded count."""
+        """Return how many times longer matching takes in the simulated cluster than in the recorded one.
+
+        Only the difference in their partition counts is considered.
+        """
         recorded, now = (
             self._model.work(grid_of(one).partitions, load) for one in (signals.shape, self.resizing.sizes)
         )

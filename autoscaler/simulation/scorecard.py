@@ -100,5 +100,5 @@ class Scorecard:
 
     @property
     def missed(self) -> float:
-        """The number of minutes in which a latency objective was missed, for the objective missed most."""
+        """The number of minutes in which the worst-performing latency objective was missed."""
         return max(self.missed_minutes.values(), default=0.0)

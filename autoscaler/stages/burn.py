@@ -83,7 +83,10 @@ class Watch:
             short.add(now_s, counts)
 
     def unsettled(self) -> None:
-        """Forget the most recent latencies during a resize, so that they do not trigger a second resize."""
+        """Clear the short windows of the burn rate alerts.
+
+        This is done during a resize, so that the latencies measured then do not trigger a second resize.
+        """
         for _, _, short in self._windows.values():
             short.clear()
 

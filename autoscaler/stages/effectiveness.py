@@ -24,7 +24,10 @@ from autoscaler.stages.triggers import Scene
 from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16
-"""The longest time that ineffective scale-outs can block a layer's growth, as a multiple of the policy's `block_s`."""
+"""The maximum backoff after repeated scale-outs that did not help, as a multiple of the initial backoff.
+
+The initial backoff is the policy's `block_s`.
+"""
 CHANGED = 2.0
 
 
@@ -48,7 +51,10 @@ class Trial(NamedTuple):
 
 
 class Block(msgspec.Struct, frozen=True, kw_only=True):
-    """A temporary ban on a layer's growth after `times` ineffective scale-outs, with the size and load at its start."""
+    """A temporary ban on growing a layer, imposed after a scale-out that did not help.
+
+    `times` counts the consecutive ineffective scale-outs. The size and load are those at the start of the ban.
+    """
 
     since_s: float
     times: int
@@ -69,7 +75,10 @@ class Effectiveness:
         self._guards = guards
         self._trials: dict[str, Trial] = {}
         self.blocks: dict[str, Block] = {}
-        """Per layer, the ban on growth after an ineffective scale-out, even if expired. Survives restarts."""
+        """The scale-out bans by layer, imposed when adding processes did not help.
+
+        Expired bans are included. The bans survive restarts.
+        """
 
     def begin(self, now_s: float, layer: str, targets: Mapping[str, int], scene: Scene) -> None:
         """Record the measurements before a scale-out, to compute its gain later.
@@ -129,7 +138,9 @@ class Effectiveness:
         return notes
 
     def _reset(self, now_s: float, scene: Scene) -> list[str]:
-        """Shorten a layer's ban on growth if its load or size has changed. Return an operator note for each."""
+        """Reset the scale-out backoff of each layer whose load or size has changed, and return notes for the
+        operator.
+        """
         notes = []
         for layer, block in list(self.blocks.items()):
             why = self._obsolete_because(layer, block, scene)
@@ -164,7 +175,10 @@ class Effectiveness:
         return block.since_s + block.lasts_s(self._guards.block_s) - now_s if self._guards.min_gain else 0.0
 
     def against(self, now_s: float, settled_s: float | None, layer: str) -> GrowthLimit | None:
-        """Return why the layer may not grow now: its last scale-out did not help or is not yet measured. Else None."""
+        """Return the reason why the layer may not scale out now, or None if it may.
+
+        A layer must wait if its last scale-out did not help, or if the effect has not been measured yet.
+        """
         block = self.blocks.get(layer)
         if block is not None and block.since_s > now_s:
             # The block was saved by a process whose clock was ahead.

@@ -30,9 +30,10 @@ SEASON: Final = 0.2
 """The Holt-Winters smoothing factors for level, trend and season."""
 
 SIGNIFICANT: Final = 4.5
-"""The z-score above which a slope counts as a trend: one false positive in 150,000 evaluations.
+"""The z-score above which a change in the publication rate counts as a trend instead of noise.
 
-A threshold of 3 would find a trend in noise every 15 minutes at one evaluation per two seconds.
+It gives one false positive in 150,000 evaluations. A threshold of 3 would find a trend in noise every 15 minutes at one
+evaluation per two seconds.
 """
 
 LEAST_POINTS: Final = 5
@@ -78,9 +79,10 @@ class Linear:
 
 
 def _normal(value: float, error: float, freedom: int) -> float:
-    """Convert the t statistic `value / error` with `freedom` degrees of freedom to the equally likely z-score.
+    """Convert a t statistic to the equivalent z-score.
 
-    Uses the approximation of Wallace, Annals of Mathematical Statistics 30 (1959), which is within 1 % here.
+    The statistic is `value / error`, with `freedom` degrees of freedom. Uses the approximation of Wallace, Annals of
+    Mathematical Statistics 30 (1959), which is within 1 % here.
     """
     if error <= 0:
         return math.inf if value else 0.0

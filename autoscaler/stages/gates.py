@@ -28,9 +28,10 @@ def cost_per_hour(cost: Cost, sizes: Mapping[str, int]) -> float:
 
 
 def gate(cost: Cost, layer: str, wanted: int, scene: Scene, free: int = 0) -> Gated:
-    """Step through the layer's allowed sizes up to `wanted`, and return the last one within the policy's cost limits.
+    """Limit a layer's scale-out to what the policy's cost limits allow.
 
-    Up to the size `free`, growth is not driven by load, so only budget and price apply.
+    The allowed sizes up to `wanted` are tried in order, until one breaks a limit. Up to the size `free`, growth is not
+    driven by load, so only budget and price apply.
     """
     size = scene.sizes[layer]
     for step in scene.ladder(layer).between(size + 1, wanted):

@@ -18,9 +18,10 @@ HAIR = 1e-9
 
 
 def caught_up(guards: Guards, layer: str, wanted: int, scene: Scene) -> tuple[int, str]:
-    """Return the smallest size, at least `wanted`, that can clear the backlog within `catch_up_s`, and the reason.
+    """Limit a scale-in so that the layer can still clear its backlog in time. Return the size and the reason.
 
-    Returns `wanted` if the capacity model has no prediction for the layer.
+    The size is the smallest one, at least `wanted`, that clears the backlog within `catch_up_s`. It is `wanted` if the
+    capacity model has no prediction for the layer.
     """
     size = scene.sizes[layer]
     rate = scene.rate
@@ -160,7 +161,10 @@ def affordable(
 def _with(
     layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
 ) -> dict[str, int]:
-    """Return how many processes other layers must add to keep their ratio to `layer` if it adds `by` processes."""
+    """Return how many processes the other layers must add when `layer` grows by `by` processes.
+
+    They must grow if the policy requires a minimum ratio between their size and that of `layer`.
+    """
     then = {**reached, layer: reached[layer] + by}
     found = {}
     for floor in floors:

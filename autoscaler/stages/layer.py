@@ -26,7 +26,10 @@ FLOORS = (ConnectionCount, MemoryUse, Ratio)
 DEPENDENT = (Ratio, Utilization)
 """Triggers whose proposal depends on the sizes of other layers."""
 STEPS = ("slo ", "split_merge")
-"""Scaling triggers that propose one process more or fewer. Their proposals are never ignored as too small."""
+"""The scaling triggers that propose a single step up or down.
+
+Their proposals are exempt from the policy's tolerance, which ignores small changes.
+"""
 MISSING = "no trigger has its signals; never fewer while signals are missing"
 
 
@@ -217,9 +220,10 @@ class LayerMachine:
             trace.step("tolerance", trace.wanted, reason)
 
     def _together(self, trace: _Trace, scene: Scene, against: GrowthLimit | None) -> None:
-        """Grow this layer if another layer's growth requires it, and do not shrink it while another still needs it.
+        """Adjust this layer's proposed size to suit the resizes of the other layers.
 
-        Such growth skips this layer's windows and delays, because the other layer has already waited for its own.
+        The layer grows if another layer's growth requires it, and does not shrink while another still needs it. Such
+        growth skips this layer's windows and delays, because the other layer has already waited for its own.
         """
         if scene.planned == scene.sizes:
             return
@@ -271,7 +275,10 @@ class _Trace:
         self.size = ladder.size
         self.wanted = float(ladder.size)
         self.exact = False
-        """Whether the trigger asked for exactly one process more or fewer, which is never ignored as too small."""
+        """Whether the proposed size change applies even if it is within the policy's tolerance.
+
+        This is set when a trigger asks for a single step up or down.
+        """
         self.stages: list[Stage] = []
 
     @property

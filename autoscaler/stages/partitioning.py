@@ -21,10 +21,13 @@ from autoscaler.stages.triggers import BUSY, Scene, band, partitions_wanted
 from cluster.messages import MATCHER
 
 GAIN: Final = 1.25
-"""Matchers are regrouped into other partitions and copies only if capacity is predicted to grow by this factor."""
+"""The minimum predicted capacity gain, as a factor, that justifies repartitioning the matchers."""
 
 REACH: Final = 32
-"""The search for matcher layouts stops at this many processes, or at four times the layer's size if that is more."""
+"""The largest matcher count to consider when choosing partitions and copies.
+
+For a large layer, the limit is four times its size instead.
+"""
 
 
 def initial_grid(policy: MatcherPolicy, configured: Grid) -> Grid:
@@ -42,7 +45,10 @@ def needed_bounds(policy: MatcherPolicy, scene: Scene) -> Bounds:
 
 
 def fewest_partitions(disruption: Disruption, partitions: int) -> int:
-    """Return the fewest matcher partitions that one resize may leave. `max_group_share` limits how many it removes."""
+    """Return the lowest matcher partition count that a single resize can reach.
+
+    The policy's `max_group_share` limits the fraction of the partitions that one resize removes.
+    """
     return partitions - max(1, int(partitions * disruption.max_group_share))
 
 
@@ -65,9 +71,10 @@ def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
 
 
 def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | None) -> tuple[str, str] | None:
-    """Return a reason code and text if one resize cannot reach the partitions and copies in `grid`, or else None.
+    """Return why the matchers cannot change to the layout `grid` in a single resize, or None if they can.
 
-    Reshaping needs spare capacity beyond the net growth, because new matchers start before the old ones stop.
+    The result is a reason code and a text. Reshaping needs spare capacity beyond the net growth, because new matchers
+    start before the old ones stop.
     """
     started, stopped = (one.size - present.kept_in(grid) for one in (grid, present))
     if headroom is not None and started > headroom:
@@ -78,7 +85,7 @@ def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | 
 
 
 def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: int | None, scene: Scene) -> Grid:
-    """Return an alternative matcher grid (partitions x copies) when one resize cannot reach the grid `wanted`.
+    """Choose a fallback matcher layout when the wanted one cannot be reached in a single resize.
 
     Prefers the smallest grid with at least the same capacity. If there is none, a shrinking layer keeps its current
     grid, and any other takes the reachable grid with the most capacity.
@@ -102,7 +109,10 @@ def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: i
 
 
 def steps_to(grid: Grid, scene: Scene) -> Ladder:
-    """Return the grids (partitions x copies) on the way to `grid`, at which a resize may stop if resources run out."""
+    """Return the intermediate matcher layouts between the current one and `grid`.
+
+    A resize may stop at any of them if resources run out.
+    """
     present = grid_of(scene.sizes)
     if grid.partitions == present.partitions or grid.copies != present.copies:
         steps = [Grid(grid.partitions, copies) for copies in _span(present.copies, grid.copies)]
@@ -116,7 +126,10 @@ def _span(one: int, other: int) -> range:
 
 
 class Reshaping:
-    """Decides when to change the matchers' partition count without adding processes, after `upscale_delay_s`."""
+    """Decides when to repartition the matchers without adding processes.
+
+    The change waits for the policy's `upscale_delay_s`.
+    """
 
     def __init__(self, policy: MatcherPolicy) -> None:
         self._delay = Delay(policy)

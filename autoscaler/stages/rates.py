@@ -19,7 +19,10 @@ from autoscaler.inputs.history import FRESH, SURGE
 from autoscaler.policy import LayerPolicy, Scaling
 
 HOLD: Final = 1.5
-"""With recurring load peaks, scale-in waits this multiple of the time between peaks. The margin covers a late peak."""
+"""How long to delay a scale-in when load peaks recur, as a multiple of the time between peaks.
+
+It is above 1 to allow for a late peak.
+"""
 
 
 class Peaks:
@@ -41,13 +44,19 @@ class Peaks:
         return min(HOLD * self.interval_s, self.hold_s)
 
     def taken_back(self, now_s: float, interval_s: float) -> None:
-        """Record that a layer grew back to a size it had given up, and had last needed `interval_s` ago."""
+        """Record a recurring load peak: a layer had to grow again after a scale-in.
+
+        `interval_s` is the time since the layer last needed that size.
+        """
         if interval_s <= self.hold_s:
             self.interval_s = max(self.interval_s, interval_s)
             self._mattered_s = now_s
 
     def matters(self, now_s: float, layer_held: bool) -> None:
-        """Record whether expecting a load peak prevented a scale-in. If not for `hold_s`, stop expecting peaks."""
+        """Stop expecting recurring load peaks once they have not delayed any scale-in for `hold_s`.
+
+        `layer_held` says whether an expected peak is delaying a scale-in now.
+        """
         if layer_held:
             self._mattered_s = max(self._mattered_s, now_s)
         elif now_s - self._mattered_s > self.hold_s:
@@ -71,7 +80,10 @@ class Rise:
         self._newest: deque[float] = deque(maxlen=FRESH)
         self._young: deque[tuple[float, float]] = deque()
         self._most: deque[tuple[float, float]] = deque()
-        """The (time, publication rate) samples older than the look-back period, kept so that the highest is first."""
+        """A monotonic queue of (time, publication rate) samples, for finding the highest past rate.
+
+        It holds only samples older than the look-back period. The highest is first.
+        """
 
     def add(self, now_s: float, rate: float | None) -> None:
         """Record one interval's publication rate, or None if it is missing."""
@@ -103,9 +115,12 @@ class Stabilization:
         self._highs: deque[tuple[float, int]] = deque()
         """Monotonic queues of the proposed sizes, for finding the minimum and maximum of any window."""
         self._needed_s: dict[int, float] = {}
-        """For each layer size given up in a scale-in, the time at which it was last proposed."""
+        """When the layer last needed each of the sizes that it has scaled in from."""
         self._begun: tuple[float, int] | None = None
-        """The time and layer size at the first evaluation, so that a new autoscaler also waits before resizing."""
+        """The time and the layer's size at the first policy evaluation.
+
+        They count as a proposal, so that a newly started autoscaler also waits before resizing.
+        """
 
     @property
     def down_s(self) -> float:
@@ -125,7 +140,7 @@ class Stabilization:
         return min(max(size, lowest), highest)
 
     def risen_s(self, now_s: float) -> float | None:
-        """Return the seconds since the last surge, or None if that surge no longer prevents shrinking."""
+        """Return the seconds since the last load surge, or None if it was too long ago to delay a scale-in."""
         ago = now_s - self.rise.at_s
         return ago if ago < self._down_s or not ago else None
 
@@ -166,7 +181,10 @@ class Delay:
         self._since_s = 0.0
 
     def apply(self, now_s: float, size: int, wanted: int) -> tuple[int, float]:
-        """Return the allowed size (`size` while waiting, then `wanted`) and the remaining seconds of the delay."""
+        """Return the size that the layer may have now, and the seconds of delay that remain.
+
+        The size is `size` until the delay is over, and then `wanted`.
+        """
         direction = (wanted > size) - (wanted < size)
         if direction != self._direction:
             self._direction, self._since_s = direction, now_s

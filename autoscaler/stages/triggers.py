@@ -64,7 +64,7 @@ class Scene:
         return Ladder(self.sizes[layer], self.grids if layer == MATCHER else ())
 
     def resized(self, layer: str, size: int) -> dict[str, int]:
-        """Return the entries of `sizes` that change if the layer is resized, including the partition count."""
+        """Return a layer's new size as a mapping. For matchers, it also holds the resulting partition count."""
         if layer != MATCHER or not self.grids:
             return {layer: size}
         grid = grid_of(self.sizes) if size == self.sizes[layer] else self.ladder(layer).grid(size)
@@ -83,7 +83,7 @@ class Scene:
 
     @property
     def planned(self) -> dict[str, int]:
-        """The size that each layer is growing to now, or is expected to shrink to.
+        """The expected size of each layer after its current or pending resize.
 
         A pending scale-in counts already, so that the stabilisation windows of dependent layers run concurrently.
         """
@@ -95,16 +95,19 @@ class Scene:
 
     @property
     def next(self) -> Scene:
-        """A copy of the evaluation's inputs that assumes only the resizes decided now, not scale-ins still waiting."""
+        """A copy of these policy inputs that ignores the scale-ins that are still being delayed."""
         return replace(self, wanted=dict(self.decided))
 
     @property
     def alone(self) -> Scene:
-        """A copy of the evaluation's inputs that assumes that no layer is resized."""
+        """A copy of these policy inputs in which every layer keeps its current size."""
         return replace(self, wanted={}, decided={})
 
     def then(self, layer: str, busy: float) -> float:
-        """Predict what a layer's current utilisation `busy` becomes once the other layers have their planned sizes."""
+        """Predict a layer's utilisation after the other layers have been resized as planned.
+
+        `busy` is its utilisation now.
+        """
         planned, rate, subscriptions = self.planned, self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None or all(planned[one] == self.sizes[one] for one in planned):
             return busy
@@ -177,9 +180,10 @@ def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
 
 
 def for_newcomers(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tuple[int, str]:
-    """Return the largest useful number of connection points at `times` the current load, and the reason.
+    """Return the most connection points worth running, and the reason.
 
-    One more is useful only if all are busier than the utilization trigger's `max` (BUSY without that trigger).
+    Existing clients do not move, so one more is useful only if all are busier than the utilization trigger's `max`
+    (BUSY without that trigger). The current load is first multiplied by `times`.
     """
     size = scene.sizes[CONNECTION_POINT]
     trigger = next((one for one in policy.triggers if isinstance(one, Utilization)), None)
@@ -228,7 +232,7 @@ def _missing(name: str, what: str) -> Proposal:
 
 
 def _shared(name: str, seen: Seen, target: float, size: int, what: str) -> Proposal:
-    """Propose a process count for a metric that the processes share: its total divided by the target per process."""
+    """Propose a process count by dividing a metric's total by its target per process."""
     if seen.value is None:
         return _missing(name, what)
     reason = f"{_number(seen.value)} {what}, {_number(target)} a replica"
@@ -305,9 +309,10 @@ class Use(NamedTuple):
 def busy_in(
     trigger: Utilization, layer: str, policy: LayerPolicy, scene: Scene, busy: float, times: float = 1.0
 ) -> Use:
-    """Predict a layer's utilisation if the load is multiplied by `times` and the other layers resize as planned.
+    """Predict a layer's utilisation, and compare it with the trigger's target range.
 
-    `busy` is its utilisation now. Near the edges of the target range, the less noisy long-term average decides.
+    The prediction assumes that the load is multiplied by `times` and that the other layers resize as planned. `busy` is
+    the layer's utilisation now. Near the edges of the target range, the less noisy long-term average decides.
     """
     low, high = band(trigger, policy)
     share = scene.then(layer, busy) * times
