@@ -22,7 +22,10 @@ from cluster.testing import LocalCluster
 TOP = "no2 is number then top 10 by no2 desc within 1h"
 COUNT = "no2 is number then show max(no2) as no2, count() per station"
 LAST = 1000.0
-"""The value of the last reading. Both rules emit it, so it marks the end of the results."""
+"""A sentinel value in the last reading, which tells subscribers that the run is over.
+
+Both the shared and the private rules emit it.
+"""
 
 
 async def read(subscription: Subscription) -> int:

@@ -33,7 +33,10 @@ from cluster.readings.limits import load_limits
 
 STATION, QUANTITY = "Airport", "no2"
 ACCEPTED_US = 4_000_000_000_000_000
-"""The fake time at which the broker accepted every reading: far ahead, so that no reading seems to be in the future."""
+"""The fake broker timestamp given to all generated readings.
+
+It is far in the future, so that no reading's own time is ahead of it.
+"""
 
 
 def write_output(config: Config, count: int, seed: int) -> None:

@@ -43,7 +43,10 @@ QUIET_S = 15.0
 WARM_UP = 2000
 
 Expected = tuple[NDArray[np.int32], NDArray[np.int64]]
-"""The count and the sum of the matching subscription ids, indexed by distinct publication and client."""
+"""The expected matches for each publication and client, as a count and a checksum.
+
+The checksum is the sum of the matching subscription ids. Both arrays are indexed by distinct publication and client.
+"""
 
 
 async def _subscribe(url: list[str], shares: list[list[str]], ca: str | None, pipe: Connection) -> None:

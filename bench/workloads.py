@@ -27,8 +27,10 @@ from cluster.language.normal import AnyAtom, Interval, NormalForm, OneOf, Patter
 
 Publication = dict[str, bool | int | float | str | None]
 Condition = tuple[str, str, int | float | str, int | float | str]
-"""(attribute, operator, operand, second operand). Besides the filter language's comparisons, the operator may be
-`between`, `inside` (operand < x < second) or `outside` (x < operand or x > second).
+"""One condition of a filter, as (attribute, operator, operand, second operand).
+
+Besides the filter language's comparisons, the operator may be `between`, `inside` (operand < x < second) or `outside`
+(x < operand or x > second).
 """
 Conditions = list[Condition]
 
@@ -83,9 +85,10 @@ PERMISSIONS = ("ignored", "all", "some")
 
 
 def permitted(made: Source, permission: str, seed: int) -> Source:
-    """Add a district to each publication and, like a user's permission, the condition `district == 3` to each filter.
+    """Extend a workload to simulate an access permission that restricts subscribers to one district.
 
-    With "all", every publication is in district 3; with "some", one in 21 is. With "ignored", filters are unchanged.
+    Each publication gets a district, and each filter gets the condition `district == 3`. With "all", every publication
+    is in district 3; with "some", one in 21 is. With "ignored", filters are unchanged.
     """
     rng = random.Random(f"{seed} districts")
 
@@ -250,7 +253,10 @@ def _silbops(filters: random.Random, rest: random.Random, subscriptions: int, co
     satisfied: list[Conditions] = []
 
     def condition(attribute: int, selective: bool) -> Condition:
-        """Make a condition; a selective one holds for about one value in a thousand to one in a hundred."""
+        """Generate a random filter condition on an attribute.
+
+        A selective condition matches about 0.1 % to 1 % of the values.
+        """
         draw = filters.random()
         if attribute < 10:
             name = f"n{attribute}"

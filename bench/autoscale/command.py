@@ -49,7 +49,10 @@ FOURFOLD = {
     "seconds": 80.0,
     "quicken": 6.0,
 }
-"""Option defaults for the `fourfold` load pattern, chosen so that one matcher is enough only for the lowest rate."""
+"""Default command line options for the `fourfold` load pattern.
+
+They are chosen so that one matcher is enough only for the pattern's lowest rate.
+"""
 
 
 def _parser() -> argparse.ArgumentParser:

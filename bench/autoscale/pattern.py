@@ -12,14 +12,20 @@ Points = Sequence[tuple[float, float]]
 """A piecewise linear load curve of (seconds, publications per second). Two points at the same time form a step."""
 
 CUPUS = (95.0, 292.0, 420.0, 1000.0, 420.0, 292.0, 95.0)
-"""The publication rates of the CUPUS broker's experiment 2 (cupus-mcs-2015 section 6.1), up and down again."""
+"""A rising and falling series of publication rates, taken from a paper on the CUPUS broker.
+
+See experiment 2 in cupus-mcs-2015, section 6.1.
+"""
 NIGHT = 0.1
 """The base rate of the `day` and `tenfold` patterns, as a fraction of the peak."""
 DAY_PARTS = 96
 
 
 def cupus(seconds: float, factor: float) -> Points:
-    """Return a load curve that holds each rate in CUPUS, multiplied by `factor`, for an equal part of `seconds`."""
+    """Return a staircase load curve with the publication rates from the paper on the CUPUS broker.
+
+    Each rate is multiplied by `factor`, and lasts for an equal part of `seconds`.
+    """
     each = seconds / len(CUPUS)
     return [
         point

@@ -25,10 +25,11 @@ def environment() -> dict[str, str | int | float]:
 
 
 def pauses() -> dict[str, float]:
-    """Measure the scheduling jitter of a CPU-bound loop, which is a lower bound for any measured latency.
+    """Measure this machine's scheduling jitter by timing a CPU-bound loop.
 
-    Times many identical work items. `pause_max_ms` is the slowest item's excess over the median, and `pauses` is the
-    total excess as a fraction of the run time. Both a hypervisor and other processes cause jitter.
+    The jitter is a lower bound for any measured latency. The loop runs many identical work items. `pause_max_ms` is the
+    slowest item's excess over the median, and `pauses` is the total excess as a fraction of the run time. Both a
+    hypervisor and other processes cause jitter.
     """
     took = []
     for _ in range(PIECES):

@@ -164,7 +164,11 @@ async def leave(clients: list[Client], readers: list[asyncio.Task[None]]) -> Non
 
 
 async def finish_publishing(clients: list[Client], handed: bytes, pipe: Connection) -> None:
-    """Wait up to LAST_S for acknowledgements, report send times and problems, and disconnect when the parent asks."""
+    """Wait for the outstanding acknowledgements, and send the publishers' results to the parent process.
+
+    The wait lasts at most LAST_S. The results are the send times and a list of problems. The clients disconnect when
+    the parent asks.
+    """
     deadline = time.monotonic() + LAST_S
     while any(client.unacknowledged for client in clients) and time.monotonic() < deadline:
         await asyncio.sleep(0.005)

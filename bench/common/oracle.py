@@ -49,9 +49,10 @@ class Expected:
 
 
 def notifications_due(counts: np.ndarray[Any, Any], published: int) -> list[int]:
-    """Return each client's expected notification count after `published` publications, sent in a cycle.
+    """Return how many notifications each client should have received after `published` publications.
 
-    `counts[publication, client]` is the number of matching subscriptions.
+    The distinct publications are sent in a cycle. `counts[publication, client]` is the number of matching
+    subscriptions.
     """
     repeats = np.bincount(np.arange(published) % len(counts), minlength=len(counts))
     wanted: list[int] = ((counts > 0) * repeats[:, None]).sum(axis=0).tolist()
@@ -90,7 +91,10 @@ class Arrived:
 
 
 def arrived(log: Log, publishers: int) -> Arrived:
-    """Decode a subscriber's record of notifications. One from an unknown publisher gets the number -1."""
+    """Decode a subscriber's notification log into arrays.
+
+    A notification from an unknown publisher gets the publication number -1.
+    """
     publisher = np.frombuffer(log.publisher, np.uint16).astype(np.int64)
     sequence = np.frombuffer(log.sequence, np.uint64).astype(np.int64)
     number = np.where(publisher < publishers, (sequence - 1) * publishers + publisher, -1)
@@ -134,7 +138,10 @@ class Verdict:
     differences: int = 0
     """Notifications that were unexpected or listed the wrong subscriptions."""
     required: int = 0
-    """How many notifications the short-lived subscriptions had to receive. Not an error count."""
+    """The number of notifications that short-lived subscriptions were expected to receive.
+
+    Unlike the other counts, it does not count errors.
+    """
     examples: list[str] = field(default_factory=list, compare=False)
 
     def add(self, other: Verdict) -> None:
@@ -189,7 +196,11 @@ def count_unknown(rows: Arrived, total: int, ids: Integers) -> int:
 
 
 def matched_by(logs: Sequence[Arrived], total: int, publishers: int) -> Floats:
-    """Return, per publication, when it or a later one from its publisher first reached a subscriber, or infinity."""
+    """Return the time by which each publication is known to have been matched.
+
+    This is the first arrival, at any subscriber, of that publication or of a later one from the same publisher. It is
+    infinity if none arrived.
+    """
     first = np.full(total, np.inf)
     for rows in logs:
         known = (rows.number >= 0) & (rows.number < total)
@@ -293,7 +304,11 @@ def _describe_error(
 
 
 def _occurrences(own: Integers, distinct: int, first: int, last: int) -> Integers:
-    """Return the numbers in range(first, last) whose remainder modulo `distinct` is in `own`."""
+    """Return the positions at which the given publications occur in a repeating sequence.
+
+    The sequence repeats every `distinct` publications, and `own` holds indexes into that cycle. Only positions in
+    range(first, last) are returned.
+    """
     if first >= last or not len(own):
         return np.zeros(0, np.int64)
     rounds = np.arange(first // distinct, (last - 1) // distinct + 1) * distinct

@@ -45,7 +45,10 @@ class SlowCore:
 
 
 def slow_down(shell_class: Any, core: SlowCore) -> None:
-    """Patch a broker process's I/O class (shell) to sleep after each batch of events, before it flushes output."""
+    """Patch a broker process to sleep after each batch of events, to simulate a slower CPU.
+
+    `shell_class` is the class that does the process's I/O. It sleeps before it flushes its output.
+    """
     drain, flush = shell_class._drain, shell_class._flush
     in_turn = False
 

@@ -311,7 +311,10 @@ async def silent(attack: Attack) -> None:
 
 
 async def _logged_in(attack: Attack, full: int, work: Callable[[Wire, int], Awaitable[None]], name: str) -> None:
-    """Log in `full` connections, times the attack's scale, and run `work` on each. `work` records the outcome."""
+    """Open many connections, log each one in, and run `work` on it.
+
+    The number of connections is `full` times the attack's scale. `work` records the outcome.
+    """
 
     async def one(place: int) -> None:
         wire = await attack.open()

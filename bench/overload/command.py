@@ -63,7 +63,10 @@ def acknowledgements(batches: Batches, publishers: int, total: int) -> tuple[Flo
 
 
 def normal_after_s(due: Floats, acknowledged: Floats, phase: Phase, calm_p99_ms: float) -> float | None:
-    """Return the seconds into the phase until p99 latency is back near `calm_p99_ms` for good, or None if never."""
+    """Return how many seconds the p99 latency took to return to normal, or None if it never did.
+
+    The time counts from the start of the phase. Normal means near `calm_p99_ms` for the rest of the phase.
+    """
     limit_ms = max(NORMAL_FACTOR * calm_p99_ms, calm_p99_ms + NORMAL_MS)
     normal: float | None = 0.0
     for second in range(int(phase.end - phase.begin)):
@@ -79,7 +82,10 @@ def normal_after_s(due: Floats, acknowledged: Floats, phase: Phase, calm_p99_ms:
 
 
 def sizes(samples: Samples, calm: Phase, over: Phase) -> tuple[dict[str, dict[str, float]], float, bool]:
-    """Return each process's memory use, the largest growth during overload, and whether all growth is within limits."""
+    """Summarise the memory use of the processes during the overload test.
+
+    Returns each process's memory use, the largest growth during overload, and whether all growth is within limits.
+    """
     half = (over.begin + over.end) / 2
     found: dict[str, dict[str, float]] = {}
     growth, bounded = 0.0, True

@@ -22,7 +22,10 @@ from cluster.errors import KittiwakeError
 
 TICK_S = 0.005
 BATCH = 256
-"""The maximum publications per publisher in one batch. A batch fits in one frame, so batches stay in order."""
+"""The maximum number of publications that a publisher sends in one batch.
+
+A batch of this size fits in one frame, so batches stay in order.
+"""
 BACKLOG = 16_384
 """The maximum number of unacknowledged publications per publisher: twice the default publish window."""
 
@@ -73,8 +76,9 @@ class _Load:
         self.failures: list[str] = []
 
     def offer(self, rounds: int, due: float) -> None:
-        """Send a batch of `rounds` publications from every publisher. Tasks start in creation order, preserving
-        order.
+        """Send one batch of `rounds` publications from every publisher.
+
+        Each batch is sent by a new task. Tasks start in creation order, so the batches stay in order.
         """
         count, distinct = len(self.clients), len(self.publications)
         for place in range(count):

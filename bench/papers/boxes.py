@@ -12,7 +12,10 @@ Box = dict[str, tuple[Any, Any]]
 
 
 def bounding_box(conditions: Conditions) -> Box:
-    """Return a box that contains every match. Conditions that are not an interval are left out."""
+    """Return the bounding box of a filter: the range of values that it allows for each attribute.
+
+    Conditions that are not an interval are left out, so the box contains every match.
+    """
     box: Box = {}
     for attribute, operator, operand, second in conditions:
         if operator == "==":

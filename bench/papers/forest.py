@@ -1,4 +1,6 @@
-"""The CUPUS broker's matching algorithm (D4.5.1, 4.4.1): trees in which each filter covers its narrower children.
+"""The covering forest: a matching algorithm that arranges filters in trees, from broad to narrow.
+
+It is the algorithm of the CUPUS broker (D4.5.1, 4.4.1).
 
 A filter covers another if every publication that matches the other matches it too. Each node covers its children and
 has one parent, and no sibling covers another. A publication that fails a node skips the node's subtree.

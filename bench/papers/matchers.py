@@ -26,8 +26,10 @@ DATA = {
     "hotspot": ("geofence", ("lat", "lon")),
     "silbops": ("silbops", ("n0", "n1")),
 }
-"""The test data sets by name, as (workload, attributes to route by). `hotspot` is like `crowded`, but every fourth
-publication moves to the centre of the map after the routing has been chosen.
+"""The test data sets by name, as (workload, attributes to route by).
+
+`hotspot` is like `crowded`, but every fourth publication moves to the centre of the map after the routing has been
+chosen.
 """
 
 CLIENTS = 16

@@ -112,7 +112,10 @@ class Cells:
 
 
 def by_range(attribute: str, sample: list[Publication], matchers: int) -> Cells:
-    """Return a routing by value ranges of one attribute, chosen to divide the sample's publications equally."""
+    """Return a routing scheme that gives each matcher one value range of an attribute.
+
+    The ranges divide the sample's publications equally.
+    """
     cuts = np.quantile(values_of(attribute, sample), np.arange(1, matchers) / matchers)
     return Cells({attribute: cuts.tolist()}, np.arange(matchers))
 
@@ -120,7 +123,10 @@ def by_range(attribute: str, sample: list[Publication], matchers: int) -> Cells:
 def by_quadrant(
     attributes: Sequence[str], sample: list[Publication], matchers: int, levels: int = QUADTREE_LEVELS
 ) -> Cells:
-    """Return a routing by the leaves of a quadtree over the sample's area, spread evenly over matchers by hash."""
+    """Return a routing scheme that splits the map into a grid of cells and spreads them over the matchers.
+
+    The cells are the leaves of a quadtree over the sample's area. They are spread evenly, by hash.
+    """
     side = 2 ** (levels - 1)
     cuts = {}
     for attribute in attributes:

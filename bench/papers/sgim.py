@@ -27,7 +27,10 @@ from bench.workloads import Conditions, text
 Rows = npt.NDArray[np.int64]
 Values = npt.NDArray[np.float64]
 Predicate = tuple[int, float]
-"""(term, bound) holds if `values[term] > bound`. A term is an attribute or its negation: `x < 5` is `-x > -5`."""
+"""A greater-than comparison, stored as (index of the value, bound).
+
+It holds if `values[index] > bound`. Each value is an attribute or its negation, so `x < 5` is stored as `-x > -5`.
+"""
 
 _PADDING = -1
 
@@ -67,7 +70,10 @@ class Sgim:
 
 
 class _EventType:
-    """The filters whose first two predicates compare the same attributes in the same direction (< or >)."""
+    """A group of similar filters that are indexed together.
+
+    Their first two predicates compare the same attributes in the same direction (< or >).
+    """
 
     def __init__(self, members: dict[int, list[Predicate]], signs: list[int], *, either: bool) -> None:
         self._either = either

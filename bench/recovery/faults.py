@@ -47,9 +47,15 @@ class Fault:
     serving: float | None = None
     acknowledged: float | None = None
     after: int | None = None
-    """The replacement process's incarnation: a number that distinguishes successive processes in the same position."""
+    """The incarnation number of the process that replaced the failed one.
+
+    This number distinguishes successive processes in the same position.
+    """
     zombie: bool | None = None
-    """Whether a suspended and replaced process exited after resuming; None if it was not replaced."""
+    """Whether the suspended process exited once it was resumed, as it should after being replaced.
+
+    None if it was not replaced.
+    """
 
     @property
     def name(self) -> str:
@@ -77,7 +83,10 @@ def row_of(status: Status, role: str, slot: int) -> Row | None:
 
 
 def victims(status: Status, role: str, spared: Sequence[tuple[str, int]]) -> list[Row]:
-    """Return the status rows of the role's serving processes, except those that `spared` exempts from faults."""
+    """Return the status of each process of this role that may be killed or suspended.
+
+    These are the serving processes that are not listed in `spared`.
+    """
     slots = [0] if role == COORDINATOR else [row["slot"] for row in status["members"] if row["layer"] == role]
     rows = [row_of(status, role, slot) for slot in sorted(slots) if (role, slot) not in spared]
     return [row for row in rows if row is not None and row["state"] == "serving" and "pid" in row]

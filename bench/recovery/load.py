@@ -95,9 +95,10 @@ def publish(
     drain_s: float,
     pipe: Connection,
 ) -> None:
-    """Run the publisher process. It sends None when ready, receives the start time, and publishes until `end.value`.
+    """Run the load generator process that publishes at a fixed rate.
 
-    It then sends the acknowledgement times (infinity if none came within `drain_s`), followed by its problems and
-    reconnect count, and waits for permission to exit.
+    It sends None on the pipe when ready, receives the start time, and publishes until the time `end.value`. It then
+    sends the acknowledgement times (infinity if none came within `drain_s`), followed by its problems and reconnect
+    count, and waits for permission to exit.
     """
     run(_publish(urls, publications, publishers, rate, end, latest, drain_s, pipe))

@@ -131,7 +131,10 @@ def _since(seen: Seen, time: float) -> str:
 
 
 def acknowledged_s(due: Floats, acknowledged: Floats, publishers: int, at: float) -> float:
-    """Return the seconds from the time `at` until every publisher was being acknowledged again, or infinity."""
+    """Return how long after the time `at` all publishers were receiving acknowledgements again.
+
+    Only publications scheduled after `at` count. The result is infinity if a publisher got no acknowledgement for any.
+    """
     worst = 0.0
     for place in range(publishers):
         own = acknowledged[place::publishers][due[place::publishers] > at]

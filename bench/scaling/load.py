@@ -73,7 +73,10 @@ async def _publisher(
 def publisher(
     urls: list[str], publications: Sequence[dict[str, Any]], publishers: int, rate: float, end: Any, pipe: Connection
 ) -> None:
-    """Run the publisher process. It sends None when ready, receives the start time, and publishes until `end.value`."""
+    """Run the load generator process that publishes at a fixed rate.
+
+    It sends None on the pipe when ready, receives the start time, and publishes until the time `end.value`.
+    """
     run(_publisher(urls, publications, publishers, rate, end, pipe))
 
 
@@ -161,8 +164,9 @@ async def _churner(
 def churner(
     urls: list[str], filters: list[str], clients: int, publishers: int, rate: float, end: Any, pipe: Connection
 ) -> None:
-    """Run the process that keeps opening and closing subscriptions, from a start time it receives to `end.value`.
+    """Run the load generator process that keeps opening and closing subscriptions.
 
-    When it then receives None, it sends its clients' logs, the ChurnLog and a list of problems.
+    It receives the start time on the pipe, and runs until the time `end.value`. When it then receives None, it sends
+    its clients' logs, the ChurnLog and a list of problems.
     """
     run(_churner(urls, filters, clients, publishers, rate, end, pipe))

@@ -168,7 +168,10 @@ def results_of(
 def all_results(
     options: argparse.Namespace, material: PreparedWorkload, traffic: Traffic, seen: Sequence[Observed], strategy: str
 ) -> list[dict[str, Any]]:
-    """Return the results of each scaling operation. Every publication is checked as part of exactly one of them."""
+    """Return the benchmark results of each scaling operation.
+
+    The run is split into one time window per operation, so every publication is checked exactly once.
+    """
     cuts = [-np.inf, *(observed.end for observed in seen[:-1]), np.inf]
     rows = [
         results_of(options, material, traffic, observed, strategy, window)

@@ -48,7 +48,10 @@ class Change:
 
 @dataclass
 class Observed:
-    """What one scaling operation did. `steps` pairs each membership change with the time it was seen to complete."""
+    """The measurements taken during one scaling operation.
+
+    `steps` pairs each membership change with the time at which it was seen to complete.
+    """
 
     change: Change
     begin: float
@@ -64,7 +67,10 @@ class Observed:
 
 @dataclass
 class PreparedWorkload:
-    """A workload and its expected matches. `matches` lists the publications that match each short-lived filter."""
+    """A workload and its expected matches.
+
+    `matches` lists the matching publications for each filter in `churn`, which the short-lived subscriptions use.
+    """
 
     publications: list[dict[str, Any]]
     filters: list[str]
@@ -75,7 +81,10 @@ class PreparedWorkload:
 
 @dataclass
 class Traffic:
-    """The records of the load generators. `due` and `handed` are each publication's scheduled and actual send time."""
+    """What the load generators sent and received during a run.
+
+    `due` and `handed` are each publication's scheduled and actual send time.
+    """
 
     due: Floats
     handed: Floats
@@ -283,7 +292,10 @@ def held(status: dict[str, Any]) -> int:
 
 
 def afterwards(status: dict[str, Any]) -> list[str]:
-    """Report leftover subscriptions and recoveries. This benchmark kills nothing, so any recovery is a false alarm."""
+    """Return error messages for leftover subscriptions and for processes that were declared dead.
+
+    This benchmark kills nothing, so any recovery is a false alarm.
+    """
     recoveries = [*status["recoveries"], *filter(None, [status["recovery"]])]
     wrong = [f"declared dead: {', '.join(recovery['replaced'])}" for recovery in recoveries]
     return [*wrong, *([f"{count} subscriptions are left"] if (count := held(status)) else [])]

@@ -63,7 +63,7 @@ class Part:
 
 
 def count_slow_deliveries(part: Part, publishers: int) -> tuple[int, int, int]:
-    """Count the slow subscribers' notifications that were (lost silently, duplicated, reported as dropped)."""
+    """Return how many notifications for slow subscribers were silently lost, duplicated, and reported as dropped."""
     unaccounted = duplicates = dropped = 0
     total = len(part.due)
     for got, drops, _ in part.slow:

@@ -76,8 +76,9 @@ async def _slow(
 def slow(
     urls: list[str], run_name: str, paces: list[float], filter: str, policy: Any, window: int, pipe: Connection
 ) -> None:
-    """Run the slow subscribers' process. It sends None when ready, and drains its queues when it receives None.
+    """Run the process that hosts the slow subscribers.
 
-    It then sends each client's received sequence numbers by publisher, drop counts by reason, and reconnect count.
+    It sends None on the pipe when ready, and drains its queues when it receives None. It then sends each client's
+    received sequence numbers by publisher, drop counts by reason, and reconnect count.
     """
     run(_slow(urls, run_name, paces, filter, policy, window, pipe))

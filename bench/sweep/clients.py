@@ -36,7 +36,7 @@ class Load(msgspec.Struct):
 
 
 class _Expected:
-    """The subscription numbers that one subscriber expects in the notification for each publication."""
+    """For one subscriber, the subscriptions that each publication should match."""
 
     def __init__(self, publications: Column, numbers: Column, count: int) -> None:
         self.matches = np.bincount(publications, minlength=count)

@@ -34,7 +34,7 @@ from cluster.messages import MATCHER, Peer
 
 HOST = "127.0.0.1"
 FLIGHT_S = 0.1
-"""The amount of work to keep in flight, in seconds of processing on an unthrottled core."""
+"""Limits the unacknowledged publications to about this many seconds of work for an unthrottled cluster."""
 FIRST_RATE = 80_000
 """The initial throughput estimate for unthrottled cores, in publications per second."""
 RAMP = 0.25

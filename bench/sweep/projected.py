@@ -16,7 +16,10 @@ from cluster.testing.assembly import Assembly, ClientOutput
 from cluster.wire.codec import decode_message, encode_message
 
 STEP_FRAMES = 4
-"""Frames of publications sent at once. The next ones wait until the cluster is idle, to keep batch sizes equal."""
+"""The number of publication frames sent in each step of a measurement.
+
+The next step waits until the cluster is idle, to keep batch sizes equal.
+"""
 
 
 class _MeteredAssembly(Assembly):

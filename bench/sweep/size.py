@@ -24,7 +24,10 @@ class Size(NamedTuple):
         return self.partitions * self.copies
 
     def growth(self, smaller: Size) -> float:
-        """Return the greatest factor by which a layer is larger than in `smaller`: the ideal speed-up."""
+        """Return the ideal speed-up of this cluster size over a smaller one.
+
+        This is the greatest factor by which any layer has grown.
+        """
         return max(
             self.connection_points / smaller.connection_points,
             self.access_points / smaller.access_points,

@@ -1,6 +1,7 @@
-"""Runs one cluster size in a subprocess, which imports `bench` from here and the broker from the measured checkout.
+"""Runs the benchmark for one cluster size in a subprocess.
 
-The worker reads its trial and then one empty line for each round. It answers each line with a line of JSON.
+The subprocess imports `bench` from this checkout, and the broker from the checkout being measured. It reads its trial
+and then one empty line for each round. It answers each line with a line of JSON.
 """
 
 from __future__ import annotations
