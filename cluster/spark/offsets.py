@@ -1,6 +1,7 @@
-"""Tracks a streaming query's next offset in each exit point's log (slot), and chooses each micro-batch's range.
+"""Computes the range of log offsets that each micro-batch of a streaming query reads.
 
-A slot that is missing from a position is at offset 0, so a slot added by a scale-out is read from its first row.
+Each exit point has its own log, identified by its slot number. A slot that is missing from a position is at offset 0,
+so a slot added by a scale-out is read from its first row.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ Offsets = dict[int, int]
 
 
 def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
-    """Return a new query's starting offset in each exit point's log. Logs without a given one start at the oldest."""
+    """Return the offset in each log at which a new streaming query starts.
+
+    If `chosen` gives explicit offsets, the logs that it omits start at their oldest row.
+    """
     if chosen == "latest":
         return {slot: one.next for slot, one in there.items()}
     begin = {slot: one.first for slot, one in there.items()}
@@ -25,7 +29,9 @@ def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
 
 
 def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
-    """Return the next micro-batch's end offsets, dividing `rows_max` among the exit points' logs by their backlog.
+    """Return the offset in each log at which the next micro-batch ends.
+
+    The limit of `rows_max` rows is divided among the logs in proportion to their backlog.
 
     Raises:
         SparkError: A slot's log (`ends`) ends before the query's position, so the checkpoint is from another log.

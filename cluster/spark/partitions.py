@@ -49,7 +49,10 @@ class SegmentPartition(InputPartition):
 
 
 def plan_partitions(pieces: Sequence[Piece], cores: int) -> list[SegmentPartition]:
-    """Group segment ranges, in order, into about two Spark partitions per core, each from one exit point's log."""
+    """Group log segments into Spark input partitions, aiming for two partitions per core.
+
+    The segments stay in order, and each partition reads from only one exit point's log.
+    """
     total = sum(piece.segment.bytes for piece in pieces)
     bytes_max = max(BYTES_MIN, min(BYTES_MAX, total // (2 * cores)))
     found: list[SegmentPartition] = []

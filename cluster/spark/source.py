@@ -86,7 +86,10 @@ class BatchReader(DataSourceReader):
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
-    """Reads the matched output as a stream. A Spark offset maps each exit point's number to its next log offset."""
+    """Reads the log of matched publications for Spark Structured Streaming.
+
+    A Spark offset maps each exit point's number to the next offset in its log.
+    """
 
     def __init__(self, options: Options, schema: StructType) -> None:
         self._options = options
@@ -106,7 +109,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         return ReadAllAvailable() if rows_max is None else ReadMaxRows(rows_max)
 
     def prepareForTriggerAvailableNow(self) -> None:
-        """Fix the end of this run at the currently committed offsets."""
+        """Record the current end of the log, at which a query with the `availableNow` trigger stops."""
         self._target = self._ends()
 
     def latestOffset(self, start: dict[str, int], limit: ReadLimit) -> dict[str, int]:

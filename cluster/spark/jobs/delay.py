@@ -36,7 +36,10 @@ SPAN_COLUMNS = (
 
 
 class EpochSeen(msgspec.Struct, frozen=True):
-    """The times of the first and last publication delivered under one version (epoch) of the cluster's membership."""
+    """The time span in which one cluster membership version (epoch) appears in the log.
+
+    `first` and `last` are the times of the first and last publication delivered under it.
+    """
 
     epoch: int
     first: datetime
@@ -45,7 +48,10 @@ class EpochSeen(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ViewChanges:
-    """One resize or recovery of the cluster, from `start` to `end`, made up of consecutive membership view changes."""
+    """One resize or recovery of the cluster, with its start and end time.
+
+    It consists of consecutive changes of the membership view.
+    """
 
     number: int
     label: str
@@ -93,7 +99,7 @@ def from_us(micros: int) -> datetime:
 def transitions(
     seen: Sequence[EpochSeen], margin_s: float, operations: Sequence[tuple[str, Sequence[int]]] | None = None
 ) -> list[ViewChanges]:
-    """Group the changes of cluster view (epoch) seen in the log into resizes, in time order.
+    """Reconstruct the cluster's resizes from the membership changes seen in the log, in time order.
 
     `operations` lists each scaling operation's name and epochs. Epochs that are not listed are grouped by time.
     """

@@ -92,7 +92,10 @@ def episodes(compared: DataFrame) -> DataFrame:
 
 
 def exceedances(compared: DataFrame) -> DataFrame:
-    """Return the means above an air quality limit, unless the limit requires more consecutive ones than occurred."""
+    """Return the averaged readings that exceed an air quality limit.
+
+    If a limit requires several consecutive periods above it, shorter runs are left out.
+    """
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
     island = Window.partitionBy("limit", "station", "island")
     above = compared.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))

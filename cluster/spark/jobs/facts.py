@@ -130,7 +130,10 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     phases: list[Phase]
     epochs: list[int]
     whole: bool = True
-    """Whether the report is complete. The preliminary one lacks the limit checks and the latency."""
+    """Whether this is the final report instead of a preliminary one.
+
+    A preliminary report lacks the air quality limit checks and the latency.
+    """
 
 
 def gather(
@@ -248,7 +251,10 @@ def _highest(found: DataFrame, options: JobOptions) -> dict[str, list[High]]:
 
 
 def _delays(timed: DataFrame) -> tuple[int, list[Delay]]:
-    """Return the finest bucket width that needs at most BUCKETS_MAX buckets, and the latency per bucket."""
+    """Group the latencies into time buckets. Return the bucket width in seconds and each bucket's percentiles.
+
+    The width is the smallest in BUCKETS_S that needs at most BUCKETS_MAX buckets, or else the largest.
+    """
     ends = timed.agg(F.unix_micros(F.min("time_released")), F.unix_micros(F.max("time_released"))).first()
     if ends is None or ends[0] is None:
         return BUCKETS_S[0], []

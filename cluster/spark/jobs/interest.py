@@ -144,9 +144,10 @@ def attributes(counted: DataFrame) -> DataFrame:
 
 
 def overlap(log: DataFrame, counted: DataFrame, most: int) -> DataFrame:
-    """Return how often each pair of the `most` most-matched subscriptions matched the same publication.
+    """Count how often each pair of subscriptions matched the same publication.
 
-    Publications with the same set of matches are aggregated before the pairs are generated.
+    Only the `most` subscriptions with the most matches are compared. Publications with the same set of matches are
+    aggregated before the pairs are generated.
     """
     chosen = counted.where(F.col("kind") == "subscription").select(
         F.col("name").cast("long").alias("subscription"), F.col("publications").alias("own")

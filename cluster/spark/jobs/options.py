@@ -32,15 +32,18 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The window length for `topk`. Must be a multiple of `slide_s`."""
     slide_s: Count = 3_600
     pairs_of: Count = 200
-    """The `interest` job counts shared matches for every pair of this many most-matched subscriptions."""
+    """How many of the most-matched subscriptions the `interest` job compares pairwise for overlap."""
     open_subscriptions: int | None = None
     """Total open subscriptions, including those that never matched, if known."""
     publications: int | None = None
     """Total publications, including those not in the log, if known."""
     margin_s: Positive = 10.0
-    """Length of the periods before and after a resize, whose latency the `delay` job compares with that during it."""
+    """How many seconds before and after a cluster resize the `delay` job uses as a latency baseline."""
     operations: tuple[tuple[str, tuple[int, ...]], ...] | None = None
-    """Each scaling operation's name and cluster view numbers (epochs), from `kittiwake transitions --json`."""
+    """The cluster's scaling operations, as listed by `kittiwake transitions --json`.
+
+    Each is a name and the numbers (epochs) of its cluster views.
+    """
     delta: bool = False
     """Whether `store` writes a Delta Lake table instead of plain Parquet."""
 

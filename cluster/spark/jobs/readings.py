@@ -24,7 +24,7 @@ COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "inte
 YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
 
 TIMES = "times"
-"""The name of the Spark metric under which a streaming query reports its counts of unusable timestamps."""
+"""The name of the Spark streaming metric that counts publications with unusable timestamps."""
 MAPS = ("numbers", "integers", "strings")
 ISO = r"^\d{4}-\d\d?-\d\d?([T ]\d.*)?$"
 """Matches text that starts with a date. Spark would interpret a bare time as today."""
@@ -79,7 +79,11 @@ def _micros(value: Column) -> Column:
 
 
 def event_time(columns: ReadingColumns) -> Column:
-    """Return a publication's time attribute, or else its publish time, or else its acceptance time."""
+    """Return the event time of a publication, taken from its time attribute if possible.
+
+    A time that is missing, invalid or too far in the future falls back to the publish time, and then to the time at
+    which the broker accepted the publication.
+    """
     times = (own_time(columns), F.col("time_published"))
     return F.coalesce(*(F.when(~_is_ahead(time, columns), time) for time in times), F.col("time_accepted"))
 
@@ -110,7 +114,11 @@ def count_times(log: DataFrame, columns: ReadingColumns) -> Times:
 
 
 def moment(time: Column, columns: ReadingColumns) -> Column:
-    """Return `time`, minus 1 microsecond if timestamps mark an interval's end, so 10:00 counts in the 09:00 hour."""
+    """Return the timestamp that decides which time window a reading belongs to.
+
+    If timestamps mark the end of a measuring interval, this is `time` minus 1 microsecond, so that 10:00 counts in the
+    09:00 hour.
+    """
     return time - F.expr("INTERVAL 1 MICROSECOND") if columns.stamps == "end" else time
 
 

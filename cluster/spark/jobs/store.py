@@ -108,9 +108,10 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
 
 
 def sync_commit(table: Path, app: str) -> None:
-    """Sync this store's latest Delta Lake commit and its data files, before Spark records the batch as done.
+    """Flush the latest Delta Lake commit of the writer `app` to disk, together with its data files.
 
-    The deltalake package does not sync. See "Actions" in the Delta transaction log protocol.
+    This must happen before Spark records the batch as done. The deltalake package does not sync. See "Actions" in the
+    Delta transaction log protocol.
     """
     log = table / "_delta_log"
     for commit in sorted(log.glob("[0-9]*.json"), reverse=True):

@@ -138,7 +138,10 @@ def checkpoint(folder: Path, table: Table) -> Path:
 
 
 def check_stream(folder: Path, table: Table) -> None:
-    """Raise SparkError if the table exists without a stream checkpoint, so that a stream cannot overwrite it."""
+    """Raise SparkError if a streaming job would overwrite a table that it did not create.
+
+    Such a table exists but has no stream checkpoint.
+    """
     place = folder / table.name
     if place.exists() and any(place.iterdir()) and not checkpoint(folder, table).exists():
         raise SparkError(f"{place}: this table exists without a stream checkpoint; choose another folder")
