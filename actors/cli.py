@@ -22,7 +22,10 @@ class CommandEntry(NamedTuple):
 
     name: str
     module: str
-    """The module in `actors.commands` that defines the command under its name, or `NAME_` for a Python keyword."""
+    """The module in `actors.commands` that defines the command.
+
+    The command's function has the command's name, with `_` appended if that is a Python keyword.
+    """
     help: str
     """The command's line in `kittiwake --help`. Must equal its `short_help`."""
 

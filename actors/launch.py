@@ -51,7 +51,7 @@ log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
 POLL_S = 0.05
 HEARD_S = 60.0
-"""After Ctrl-C or SIGTERM interrupts Ray's startup, how long to wait for the signal handler to cancel the launch."""
+"""How long to wait for the launch to be cancelled after a signal has interrupted Ray's startup."""
 ENDED_S = 10.0
 """How long to wait for stopping processes to release their locks on the log of matched publications."""
 
@@ -349,7 +349,10 @@ def _coordinators(ray: Any, actors: list[Any]) -> list[Any]:
 
 
 def _ended(ending: asyncio.Future[Any]) -> bool:
-    """Await a coordinator's `end` call, and return whether it was the active one and has stopped the cluster."""
+    """Return whether a coordinator's `end` call has finished and has stopped the cluster.
+
+    Only the active coordinator stops the cluster; the call returns False on a standby.
+    """
     return ending.done() and not ending.cancelled() and ending.exception() is None and ending.result() is True
 
 

@@ -276,7 +276,9 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
 
 
 def seal_input(source: Input) -> int | None:
-    """Convert the write-ahead files that a stopped cluster left to Parquet, and return the input's row count.
+    """Prepare the job's input for reading, and return its row count if that is known.
+
+    Write-ahead files that a stopped cluster left behind are converted to Parquet.
 
     Raises:
         OutputError: The output log is missing or damaged. Spark would report this only after its slow startup.

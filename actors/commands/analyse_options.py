@@ -127,7 +127,10 @@ reading_options = options(
 
 
 def input_of(given: dict[str, Any], batch_rows: int | None) -> Input:
-    """Remove the input options from `given` and return them as an Input. `batch_rows` limits streaming batches."""
+    """Build the job's Input from the command-line options in `given`, and remove those options from it.
+
+    `batch_rows` is the maximum number of rows in a streaming batch.
+    """
     from cluster.language import parse
     from cluster.spark.jobs.running import Input
 

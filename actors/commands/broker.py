@@ -112,7 +112,10 @@ def in_container() -> bool:
 
 
 def access_warnings(config: Config) -> list[str]:
-    """Return warnings about missing logins, weak or missing encryption, and ports that a container hides."""
+    """Return the warnings about security and reachability to print at startup.
+
+    They cover missing logins, weak or missing encryption, and ports that are unreachable from outside a container.
+    """
     public = {key: port for key, port in config.ports.items() if not is_loopback(port.host)}
     host = next(iter(public.values()), config.client_port).host
     here = not public
@@ -215,7 +218,10 @@ class Incidents:
         return new
 
     def news(self, document: dict[str, Any]) -> list[str]:
-        """Return messages for the changes since the previous status. The first call reports a resumed cluster."""
+        """Return messages that describe what has changed since the previous status document.
+
+        The first call also reports whether the cluster restored the state of an earlier run.
+        """
         if self._resumed is None:
             # Recoveries that restored the previous run at startup are not incidents.
             self._recovered = document.get("recovered", 0)

@@ -120,7 +120,10 @@ class FilterCounts:
     matching: int = 0
     refused: Counter[str] = field(default_factory=Counter)
     seen: Seen = field(default_factory=Seen)
-    """Attributes of the readings before the first match or, for a rule, of all readings. They reveal typos."""
+    """The attributes seen in the readings, used to detect misspelt names in the filter.
+
+    They are collected until the first match, or from all readings if the subscription has a rule.
+    """
 
 
 def count(filter: Filter, readings: Readings, *, sees_all: bool = False) -> FilterCounts:

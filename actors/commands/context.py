@@ -60,12 +60,18 @@ def filter_in_context(text: str, context: Context) -> Filter:
 
 
 def filter_in_any_context(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
-    """Parse a filter so that it matches whatever some value of its `$name` variables could. Raises FilterError."""
+    """Parse a filter whose `$name` variables have no values yet. Raises FilterError.
+
+    The result matches every reading that the filter could match with some values of the variables.
+    """
     return Filter.from_tree(widest(template_of_text(text, limits)), limits) if names_in(text) else parse(text, limits)
 
 
 async def follow_context(client: Client, stream: IO[bytes], names: set[str]) -> None:
-    """Update the client's filter variables in `names` from a stream of JSON lines. Report and skip invalid lines."""
+    """Read JSON lines from the stream, and use them to update the `$name` variables of the client's filters.
+
+    Only the variables in `names` are updated. Invalid lines are reported and skipped.
+    """
     from actors.commands.publish import read_lines
 
     async for lines in read_lines(stream):

@@ -33,7 +33,10 @@ def has_copies(status: Document) -> bool:
 
 
 def grid_change(before: Document | None, after: Document | None, arrow: str = "->") -> str:
-    """Format a change of matcher partitions x copies as ` (2 x 1 -> 1 x 4)`, or "" if there is one copy throughout."""
+    """Format a change of the matcher layout, such as ` (2 x 1 -> 1 x 4)`.
+
+    A layout is written as partitions x copies. Returns "" if it is unchanged, or has one copy both before and after.
+    """
     if before is None or after is None or before == after or max(before["copies"], after["copies"]) == 1:
         return ""
     return " (" + f" {arrow} ".join(f"{one['partitions']} x {one['copies']}" for one in (before, after)) + ")"
@@ -55,7 +58,7 @@ def duration(milliseconds: int) -> str:
 
 
 def phases(operation: Document) -> dict[str, int]:
-    """Return the milliseconds that a scaling operation has spent in each phase, summed over its membership changes."""
+    """Return the total milliseconds that a scaling operation has spent in each phase."""
     sums: dict[str, int] = {}
     for step in operation["steps"]:
         for phase, spent in step["phases_ms"].items():

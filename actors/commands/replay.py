@@ -157,7 +157,7 @@ def replay(
 
 @dataclass(slots=True)
 class ReplayOutcome:
-    """Counts of the readings that a replay has passed to the client for publishing, and of those rejected."""
+    """Counts how many readings a replay has submitted, and how many of them were rejected."""
 
     handed: int = 0
     refused: list[RejectedError] = field(default_factory=list)

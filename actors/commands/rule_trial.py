@@ -27,13 +27,16 @@ from cluster.readings.times import Times, survey_times
 from cluster.timestamps import Order
 
 PRINTABLE_US = 6 * 10**16
-"""Times further than this from 1970 are printed as this limit, because `datetime` cannot hold them all."""
+"""Timestamps are clamped to plus or minus this value for printing, because `datetime` has a limited range."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def recorded_times(readings: Iterable[Publication], attribute: str, dates: Order | None) -> Times | None:
-    """Return the format and range of the readings' times, or None after a warning if they have no time attribute."""
+    """Return the format and range of the readings' timestamps.
+
+    If no reading has the time attribute, prints a warning and returns None.
+    """
     if any(attribute in reading for reading in readings):
         try:
             return survey_times(readings, attribute, dates)
@@ -46,7 +49,9 @@ def recorded_times(readings: Iterable[Publication], attribute: str, dates: Order
 def try_rule(
     filter: Filter, rule: Query, readings: Iterable[Publication], times: Times | None, context: Context
 ) -> bool:
-    """Print the rule's results, and how many readings it skipped. Return False if a default limit ended the rule.
+    """Run the rule on the readings, and print its results and the number of skipped readings.
+
+    Returns False if the rule stopped because it exceeded one of a cluster's default limits.
 
     Args:
         times: The times at which the readings count as published; None for a rule with `at`.

@@ -56,7 +56,7 @@ def counts_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]
 
 
 def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:
-    """Parse `matcher 2`, `2 matcher` or `matcher=2` into the singular layer name and the process's number in it."""
+    """Parse a process name such as `matcher 2`, `2 matcher` or `matcher=2` into `("matcher", 2)`."""
     parts = re.split(r"[\s=:]+", text.strip())
     named = " ".join(part for part in parts if part[:1].isalpha())
     rest = " ".join(part for part in parts if not part[:1].isalpha())

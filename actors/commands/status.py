@@ -91,7 +91,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
 
 
 def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
-    """Return a line with the addresses of `mqtt.port`, if any, and one for each additional MQTT listener."""
+    """Return the lines of `kittiwake status` that say where MQTT clients can connect."""
     scheme = "mqtt" if config.client_port.tls is None else "mqtts"
     lines = [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
     for one in config.mqtt_listeners.values():

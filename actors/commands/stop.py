@@ -21,7 +21,7 @@ from cluster.errors import KittiwakeError
 
 POLL_S = 0.05
 LEFT_S = 10.0
-"""How long the cluster's processes may outlive the `kittiwake up` process."""
+"""How long to wait for the cluster's remaining processes after `kittiwake up` has exited."""
 
 
 @click.command(short_help="Stop a running cluster.")

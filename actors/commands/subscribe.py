@@ -30,9 +30,12 @@ if TYPE_CHECKING:
 
 BATCH = 1024
 READINGS = ("reading", "urgent")
-"""Kinds of notification that are printed as plain readings, even if a stateful subscription (rule) emitted them."""
+"""The kinds of notification that are printed as plain readings.
+
+This applies even if a stateful subscription (rule) emitted the notification.
+"""
 SILENT_S, SILENT_S_MAX = 5.0, 60.0
-"""While a filter has had no match, `sub` looks for the reason. These are the first and the longest check interval."""
+"""Initial and maximum interval between checks of why a filter has not matched anything yet."""
 
 
 @click.command(short_help="Print matching readings as JSON lines.")
@@ -186,7 +189,10 @@ def _has_reader() -> bool:
 async def _explain_silence(
     client: Client, ids: Sequence[int], filters: Sequence[str], silent: AbstractSet[int]
 ) -> None:
-    """Periodically check the filters that have had no match yet, and report once if one cannot match, and why."""
+    """Tell the user why a filter has not matched anything yet.
+
+    The filters are checked periodically. A filter that cannot match is reported only once.
+    """
     explained: set[int] = set()
     published = True
     delay_s = SILENT_S

@@ -184,7 +184,11 @@ def _rows(view: TopView) -> list[list[_Row]]:
 
 
 def _whole(rows: list[_Row], shown: int) -> _Row:
-    """Return a layer's summary row: the highest utilisation, and totals that count matcher copies only once."""
+    """Combine the rows of a layer's processes into one summary row.
+
+    Utilisation is the maximum, and the other values are sums. Copies of a matcher partition hold the same
+    subscriptions, and all partitions receive the same publications, so these are counted once.
+    """
     first = rows[0]
     measures: Document = {}
     for name in {name for row in rows for name in row.of}:

@@ -326,7 +326,10 @@ def _confirm(connections: int) -> None:
 
 
 def _new_secret(asks: bool, accepts_weak: bool) -> tuple[StoredSecret, str | None]:
-    """Return the hash of a new secret or password, and the secret itself if it was generated."""
+    """Generate a secret, or read a password if `asks` is set.
+
+    Returns its hash, and the generated secret in plain text (None for a password).
+    """
     if not asks:
         if accepts_weak:
             raise click.UsageError("--weak needs --password")

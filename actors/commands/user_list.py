@@ -18,7 +18,7 @@ from cluster.users.secrets import parse_secret
 from cluster.users.usage import Usage
 
 MEASURE_S = 1.1
-"""Interval between the two usage requests. Connection points need at least one second to measure a rate."""
+"""Usage is sampled twice, this many seconds apart, because measuring a rate takes at least one second."""
 USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "FILTER BYTES", "PUBLISHES/S", "RECEIVES/S", "HELD BY")
 
 

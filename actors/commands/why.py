@@ -22,7 +22,7 @@ from cluster.readings.tabular import LINE_BYTES_MAX
 
 ENVELOPE = {"publisher", "sequence", "time", "filters", "attributes"}
 ENVELOPE |= {"what", "per", "at", "since", "rank", "number"}
-"""The JSON keys that `kittiwake sub --envelope` prints, used to recognise its output when given as input."""
+"""The JSON keys by which a line from `kittiwake sub --envelope` is recognised."""
 
 LINES = 200
 """Maximum number of explanation lines printed. A large filter can expand to thousands of predicates."""

@@ -1,4 +1,7 @@
-"""The second part of the demo: replays the city for the web page at one hour per second, and adds a matcher."""
+"""The second part of the demo: keeps publishing a city's sensor readings, so that the web map has live data.
+
+It plays one hour of readings per second, and adds a matcher meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +32,15 @@ if TYPE_CHECKING:
     from cluster.admin import Admin
 
 FIRST_VIEW = "?limit=50"
-"""The map's initial URL query: a pollution limit of 50 µg/m³, low enough for the demo's rush hours to exceed it."""
+"""The query string with which the map opens. It sets a pollution limit of 50 µg/m³.
+
+That is low enough for the demo's readings to exceed it at rush hour.
+"""
 VALID_S = 26
-"""Seconds that the broker retains a reading. The demo plays an hour per second, so this covers the map's last day."""
+"""How many seconds the broker retains each demo reading.
+
+The demo plays one hour of readings per second, so this covers the 24 hours that the map shows.
+"""
 GROWS_AFTER_S = 10.0
 
 
@@ -58,7 +67,10 @@ def delete_earlier_readings(config: Config) -> None:
 
 
 def city_year(data: str | None) -> Readings:
-    """Return all readings of the demo's city, including those already published during the delivery check."""
+    """Return all of the demo's readings: those in the path `data`, or else a generated year.
+
+    They include the readings that the first part of the demo has already published.
+    """
     return CityGenerator(365 * 24 * READINGS_AN_HOUR) if data is None else open_readings(data)
 
 

@@ -35,7 +35,7 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Task(msgspec.Struct, frozen=True):
-    """One subprocess's part of computing the expected deliveries: the readings `[share::shares]` of the source."""
+    """The work for one subprocess: evaluate the filters on the readings `[share::shares]` of the source."""
 
     source: Source
     filters: list[str]
@@ -44,7 +44,7 @@ class Task(msgspec.Struct, frozen=True):
 
 
 def expected_bits(task: Task) -> bytes:
-    """Return one byte for each publication that this task covers, with bit k set if filter k matches it."""
+    """Evaluate the task's filters, and return a one-byte bitmask per publication. Bit k is set if filter k matches."""
     tests = [(1 << place, parse(text).matches) for place, text in enumerate(task.filters)]
     return bytes(
         sum([bit for bit, holds in tests if holds(publication)])
@@ -79,7 +79,9 @@ class Oracle:
                 pipe.close()
 
     def result(self) -> bytes:
-        """Wait for the subprocesses, and return one byte per publication with a bit per matching filter. Blocking.
+        """Block until the subprocesses finish, and return the expected deliveries.
+
+        The result has one byte per publication, in which bit k is set if filter k matches.
 
         Raises:
             RuntimeError: A process failed. The message includes its stderr.

@@ -48,7 +48,7 @@ PUBLISHER = "demo-publisher"
 OUTPUT = "output"
 """The folder for the log of matched publications, inside the demo report's folder."""
 JOINS, LEAVES = 0.3, 0.65
-"""The fractions of the readings published when the extra matcher joins and leaves."""
+"""The demo adds a matcher after publishing 30 % of the readings, and removes it after 65 %."""
 READINGS = 100_000
 TERMINAL_S, LOG_S = 0.25, 5.0  # interval between progress updates
 
@@ -190,7 +190,9 @@ async def demo(
 
 
 def without_login(config: Config, show: Show) -> Config:
-    """Return the configuration on loopback, without users or TLS, because the demo's clients have no credentials.
+    """Return a copy of the configuration that listens only on loopback, and has no users or TLS.
+
+    The demo's clients have no credentials.
 
     Raises:
         KittiwakeError: The data directory has a users file, which would apply to the demo's cluster too.
@@ -223,7 +225,10 @@ def _share(readings: Readings, limit: int | None) -> float:
 
 
 async def scale_meanwhile(admin: Admin, matchers: int, share: Callable[[], float], show: Show) -> None:
-    """Add a matcher once the fraction JOINS of the readings is published, and remove it at LEAVES. Report a refusal."""
+    """Add a matcher and later remove it, while the demo is publishing.
+
+    `share` returns the fraction of the readings published so far. If scaling fails, the error is only shown.
+    """
     try:
         for due, wanted in ((JOINS, matchers + 1), (LEAVES, matchers)):
             while share() < due:

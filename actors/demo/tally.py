@@ -75,7 +75,10 @@ class DeliveryTally:
         self.bits.append(0)
 
     def arrived(self, subscriber: int, publisher: str, sequence: int) -> bool:
-        """Record a notification. Return True if the caller should also verify its attributes by calling `content`."""
+        """Record a received notification, and return whether it is sampled for a content check.
+
+        The caller must pass a sampled notification's attributes to `content`.
+        """
         one = self.received[subscriber]
         index = sequence - 1
         if publisher != self.publisher or not 0 <= index < len(self._sent_at):
@@ -101,7 +104,10 @@ class DeliveryTally:
             self.received[subscriber].altered += 1
 
     def compare(self, expected: bytes) -> list[DeliveryComparison]:
-        """Compare each subscriber's deliveries with `expected`: one byte per publication, one bit per subscriber."""
+        """Compare each subscriber's deliveries with the expected ones.
+
+        `expected` has one byte per publication, in which bit k is set if subscriber k should receive it.
+        """
         matched = [0] * len(self.received)
         missing = [0] * len(self.received)
         surplus = [0] * len(self.received)

@@ -34,7 +34,9 @@ class Acl:
     patterns: list[Rule] = field(default_factory=list)
 
     def grants(self, user: str | None, access: str, *, client_is_user: bool = False) -> list[Grant]:
-        """Return the topics that a user may `read` or `write`, each with the denied topics that override it.
+        """Return the ACL entries that allow a user to `read` or `write` topics.
+
+        Each entry comes with the denied topics that override it.
 
         Args:
             user: None for an anonymous client, and "" for any user who has no section in the file.

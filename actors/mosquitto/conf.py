@@ -89,7 +89,11 @@ class _Parser:
         self._report = report
         self._conf = Conf(path.parent, [], [])
         self._default = Listener(Line(path, 1, ""))
-        """Collects `port`, `bind_address`, and the listener options that precede a file's first `listener` line."""
+        """Mosquitto's default listener.
+
+        It is configured by `port`, `bind_address`, and the listener options that precede a file's first `listener`
+        line.
+        """
         self._has_default = False
         self._is_per_listener = False
         self._security: list[tuple[Listener, Line]] = []

@@ -59,7 +59,7 @@ def convert(path: Path) -> Conversion:
 
 
 def _insecure(listener: Converted, has_users: bool, report: Report) -> dict[str, Any]:
-    """Return the `insecure` setting that lets a listener stay as exposed as it was with Mosquitto."""
+    """Return the `insecure` setting that a public listener needs if it has no TLS or no users."""
     if not listener.is_public:
         return {}
     if "tls" in listener.settings:
@@ -70,7 +70,11 @@ def _insecure(listener: Converted, has_users: bool, report: Report) -> dict[str,
 
 
 def _origins(listeners: list[Converted], users: UsersDocument | None, report: Report) -> dict[str, Any]:
-    """Return `mqtt.origins`. Mosquitto admits any web page, which is safe only if all clients need a password."""
+    """Return the `mqtt.origins` setting, which lists the web origins that may connect over WebSocket.
+
+    Mosquitto accepts any origin by default. That is carried over only if all clients need a password, since it is
+    unsafe otherwise.
+    """
     web = [one.source for one in listeners if one.name.startswith("ws")]
     if lines := [line for one in web if (line := one.options.get("websockets_origin"))]:
         for line in lines:
@@ -98,7 +102,10 @@ def _users_text(users: UsersDocument) -> str:
 
 
 def _filter_yaml(text: str) -> str:
-    """Format a filter as a block of lines, unless the filter is one word or has characters that need escaping."""
+    """Format a filter as a YAML value.
+
+    The value is a block scalar, unless the filter is one word or has characters that need escaping.
+    """
     lines = text.split("\n")
     if not all(line.isprintable() for line in lines):
         return str(yaml.safe_dump(text, default_style='"', width=1 << 30)).rstrip("\n")

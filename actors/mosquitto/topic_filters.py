@@ -28,7 +28,10 @@ from cluster.users import template
 from cluster.users.template import CLIENT, USER
 
 DEPTH: Final = 8
-"""The number of topic levels up to which every rule is translated exactly, unless the filter becomes too large."""
+"""ACL rules are converted exactly for topics with up to this many levels.
+
+Some deeper topics that a rule allows may be refused. If the filter would be too large, a depth of 0 is used instead.
+"""
 TOPIC: Final = "topic"
 
 Levels = tuple[str, ...]
@@ -41,7 +44,11 @@ class Grant(NamedTuple):
 
 
 def role_filter(grants: Sequence[Grant], conjunctions: int, report: Report) -> str:
-    """Return a role's filter with at most this many conjunctions, one per line. Report each grant that is narrowed."""
+    """Convert the topics that an ACL allows to the text of a Kittiwake filter.
+
+    The filter has at most `conjunctions` conjunctions, one per line. Each ACL line that cannot be converted in full is
+    added to `report`.
+    """
     depth, count = DEPTH, len(grants)
     text = _text(grants, depth, conjunctions)
     if text is None:
@@ -100,7 +107,10 @@ def _conjunctions(grant: Grant, exact_depth: int) -> Iterator[Tree]:
 
 
 def _with_one_list(parts: list[Tree]) -> list[Tree]:
-    """Merge the `!=` tests into one `not in` test, because normalising them separately takes quadratic time."""
+    """Merge several `!=` predicates into one `not in` predicate.
+
+    Normalising them separately would take quadratic time.
+    """
     unequal = {one: one.value for one in parts if isinstance(one, Comparison) and one.operator == "!="}
     if len(unequal) < 2:
         return parts
@@ -108,7 +118,10 @@ def _with_one_list(parts: list[Tree]) -> list[Tree]:
 
 
 def _exactly(levels: Levels, denied: Sequence[Levels]) -> list[Tree] | None:
-    """Return the tests for a grant without `#`, or None if all of its topics are denied."""
+    """Convert an allowed topic filter without `#` to predicates that also exclude the denied topics.
+
+    Returns None if all of its topics are denied.
+    """
     parts = [_like(levels), tree.Not(_like(("+",) * (len(levels) + 1)))] if "+" in levels else [_equal(levels, "==")]
     for one in denied:
         if _covers(one, levels):
@@ -120,7 +133,7 @@ def _exactly(levels: Levels, denied: Sequence[Levels]) -> list[Tree] | None:
 
 
 def _deeper(levels: Levels, denied: Sequence[Levels], depth: int) -> Iterator[Tree]:
-    """Yield the tests for those topics of a grant with `#` that have more than `depth` levels."""
+    """Convert an allowed topic filter that ends in `#` to predicates for topics deeper than `depth` levels."""
     if depth:
         yield _at_least(_padded(levels, depth + 1))
     for index, level in enumerate(levels[:-2]):
@@ -143,7 +156,10 @@ def _like(levels: Levels) -> Tree:
 
 
 def _at_least(levels: Levels) -> Tree:
-    """Like `_like` for levels that end in `+`, but use a prefix test where possible."""
+    """Return a predicate that matches topics beginning with these levels. The last level must be `+`.
+
+    It is a prefix test where possible, and otherwise a `like` pattern.
+    """
     return (
         _like(levels) if "+" in levels[:-1] else tree.string_match(TOPIC, "starts_with", "/".join((*levels[:-1], "")))
     )
@@ -154,7 +170,7 @@ def _fixed_part(levels: Levels) -> Levels:
 
 
 def _padded(levels: Levels, count: int) -> Levels:
-    """Replace a trailing `#` by as many `+` as give `count` levels."""
+    """Expand a trailing `#` to `+` wildcards, so that the topic filter has `count` levels."""
     fixed = _fixed_part(levels)
     return fixed + ("+",) * (count - len(fixed))
 
@@ -164,7 +180,7 @@ def _has_client(levels: Levels) -> bool:
 
 
 def _has_inner_plus(levels: Levels) -> bool:
-    """Return whether a fixed level stands between a `+` and the trailing `#`."""
+    """Return whether a topic filter ends in `#` and has a literal level after a `+`, as in `a/+/b/#`."""
     return levels[-1] == "#" and "+" in levels and any(level != "+" for level in levels[levels.index("+") : -1])
 
 
@@ -181,7 +197,10 @@ def _is_inexact(grant: Grant) -> bool:
 
 
 def _overlap(one: Levels, other: Levels) -> bool:
-    """Return whether some topic may match both topic filters, for some value of the placeholders."""
+    """Return whether two topic filters can match the same topic.
+
+    A level with a placeholder for the user name or client id is assumed to match any level.
+    """
     if any(a[0] in ("+", "#") and b[0].startswith("$") for a, b in ((one, other), (other, one))):
         return False
     if any(a[-1] != "#" and len(a) < len(_fixed_part(b)) for a, b in ((one, other), (other, one))):
@@ -193,7 +212,10 @@ def _overlap(one: Levels, other: Levels) -> bool:
 
 
 def _covers(denied: Levels, levels: Levels) -> bool:
-    """Return whether `denied` matches every topic of `levels`, for every value of the placeholders."""
+    """Return whether the topic filter `denied` matches every topic that the topic filter `levels` matches.
+
+    This must hold for every user name and client id that can replace a placeholder.
+    """
     outer, inner = _fixed_part(denied), _fixed_part(levels)
     fits = len(outer) <= len(inner) if denied[-1] == "#" else len(outer) == len(levels) == len(inner)
     return fits and all(a in ("+", b) for a, b in zip(outer, inner, strict=False))

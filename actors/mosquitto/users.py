@@ -36,7 +36,10 @@ LIMITS: Final = Limits(
 )
 """The limits of imported roles. Mosquitto has no quotas per user, and a long ACL needs many conjunctions."""
 LONG_ACL_LIMITS: Final = msgspec.structs.replace(LIMITS, conjunctions=8 * DEFAULT_LIMITS.conjunctions)
-"""The limits of a role whose filters are too large for LIMITS. Such a role needs a higher `filters.conjunctions`."""
+"""Higher limits for an imported role with a very long ACL.
+
+Such a role also needs a higher `filters.conjunctions` setting.
+"""
 
 
 class Rights(NamedTuple):
@@ -120,7 +123,10 @@ class UserConverter:
         return listener.source.allows_anonymous and not is_restricted and not listener.uses_identity
 
     def _rights(self, listener: Converted, user: str | None) -> Rights:
-        """Return what a user may do on a listener. `user` is as in `Acl.grants`."""
+        """Return what a user may publish and receive on a listener.
+
+        `user` is None for an anonymous client, and "" for any user who has no section in the ACL file.
+        """
         acl = self._acls.get(listener.name)
         if acl is None:
             return NO_ACCESS if listener.source.has_plugin else UNRESTRICTED
@@ -144,7 +150,10 @@ class UserConverter:
         return self._filters[grants]
 
     def _role(self, rights: Rights, wanted: str) -> str:
-        """Return the name of the role with these filters. A new role's name is derived from `wanted`."""
+        """Return the name of the role that has these rights, creating the role if needed.
+
+        A new role's name is derived from `wanted`.
+        """
         if rights not in self._roles:
             name = {UNRESTRICTED: "unrestricted", NO_ACCESS: "no-access"}.get(rights, wanted)
             self._roles[rights] = self._role_names.unused(re.sub(r"[^A-Za-z0-9._-]+", "-", name)[:56])

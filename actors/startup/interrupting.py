@@ -14,7 +14,7 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 _HELD = [False]
-"""Whether signals are currently deferred until the call returns."""
+"""Whether SIGINT and SIGTERM are currently deferred."""
 
 
 class BrokenOff(Exception):
@@ -35,7 +35,10 @@ class _Signal(BaseException):
 
 @contextlib.contextmanager
 def held() -> Iterator[None]:
-    """Defer signals within the block until the enclosing `call` returns, to protect steps that must complete."""
+    """Protect a block from being interrupted by SIGINT or SIGTERM.
+
+    A signal that arrives within the block is deferred until the enclosing `call` returns.
+    """
     _HELD[0] = True
     try:
         yield

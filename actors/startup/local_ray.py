@@ -114,7 +114,10 @@ class LocalRay:
         )
 
     def _check_loopback(self, own: set[Listener]) -> None:
-        """Raise KittiwakeError if Ray listens beyond loopback. `own` holds the sockets opened before Ray started."""
+        """Raise KittiwakeError if Ray listens on an address other than loopback.
+
+        The sockets in `own` are ignored: this process opened them before Ray started.
+        """
         found = set(listeners([os.getpid(), *with_descendants(self._pids())]))
         # A child may have inherited a socket of this process.
         addresses = {(one.host, one.port) for one in found} - {(one.host, one.port) for one in own}

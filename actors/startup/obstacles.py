@@ -33,7 +33,10 @@ DYING_S, ENDING_S = 15.0, 2.0
 WORKER, RAYLET = "ray::", "raylet"
 """The process name prefix of Ray's workers, and the name of their parent process."""
 UNKNOWN_S = 0.3
-"""How long to wait for a busy port whose owner cannot be found, as happens while that process is exiting."""
+"""How long to wait for a port that is in use by an unknown process.
+
+A port's owner cannot be found while that process is exiting.
+"""
 POLL_S = 0.05
 ANY_HOST = {"0.0.0.0", "::", ""}
 SHOWN = 60  # characters of a command line shown in errors
@@ -149,7 +152,10 @@ def _mqtt_port(config: Config) -> int:
 
 
 def _in_use(config: Config) -> tuple[str, float] | None:
-    """If another cluster holds the data directory, return the error message and how long to wait for its release."""
+    """Check whether another cluster is using the data directory.
+
+    Returns None if not, and otherwise an error message and the seconds to wait for the directory to be released.
+    """
     try:
         file = os.open(config.directory / LOCK_FILE, os.O_RDWR)
     except FileNotFoundError:
@@ -184,7 +190,10 @@ def _patience_s(config: Config) -> float:
 
 
 def _taken(config: Config) -> tuple[str, float] | None:
-    """If a connection point's port is unavailable, return the error message and how long to wait for the port."""
+    """Check whether any of the client ports is unavailable.
+
+    Returns None if all are free, and otherwise an error message and the seconds to wait for the port to be released.
+    """
     clients = config.client_port
     slots = range(config.layers.connection_points)
     for host, first, setting, section in (

@@ -42,7 +42,10 @@ class RunFile(msgspec.Struct):
     settings: dict[str, Any] | None = None
     """The active configuration."""
     ending: bool = False
-    """Whether the cluster is stopping, in which case another signal would skip the clean shutdown."""
+    """Whether the cluster is already shutting down.
+
+    Sending it another signal would then skip the clean shutdown.
+    """
 
 
 class Running(NamedTuple):
@@ -128,7 +131,10 @@ def running() -> list[Running]:
 
 
 def running_at(directory: Path) -> Running | None:
-    """Return the cluster running in this data directory, or None. It need not be in the user's list of clusters."""
+    """Return the cluster that is running in this data directory, or None.
+
+    This also finds a cluster that is missing from the user's list of running clusters.
+    """
     with contextlib.suppress(OSError, msgspec.DecodeError):
         run = msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile)
         one = Running(run, _settings_of(run, directory))

@@ -50,7 +50,10 @@ from cluster.output.write_ahead import read_marks
 
 STEP_S = 0.2
 TIDY_S = 5.0
-"""Interval between compaction and retention passes while no write-ahead file is being converted to Parquet."""
+"""Interval between runs of log compaction and retention.
+
+It applies while no write-ahead file is being converted to Parquet.
+"""
 FULL_S = 1.0
 """Delay before retrying to convert a write-ahead file to Parquet (sealing) on a full disk."""
 
@@ -86,10 +89,11 @@ def tidy_settings(config: Config) -> TidySettings:
 
 
 def join_output(config: Config) -> ExitStack:
-    """Take a shared lock that stops readers from converting write-ahead files to Parquet, until the result is closed.
+    """Take the shared lock that marks the output log as in use by a running cluster. Close the result to release it.
 
-    Each exit point holds this lock too. The launcher's lock covers the gap between one exit point's death and the start
-    of its replacement. Raises OutputError if the lock cannot be taken.
+    The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
+    lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
+    cannot be taken.
     """
     try:
         return join(output_places(config)[1])
@@ -101,7 +105,10 @@ def join_output(config: Config) -> ExitStack:
 
 
 def seal_output(config: Config, wait_s: float) -> None:
-    """Convert to Parquet the write-ahead files of killed or hung exit points, waiting up to `wait_s` for their exit."""
+    """Convert leftover write-ahead files to Parquet after the cluster has stopped.
+
+    Killed or hung exit points leave such files behind. Waits up to `wait_s` for those processes to exit.
+    """
     done = seal_ended(*output_places(config), wait_s)
     if done.running:
         log.warning("matched output: a process of the cluster still runs, so what is left is not sealed")
@@ -193,7 +200,10 @@ class OutputWriter:
                 self._wake_seal.set()
 
     def flush(self) -> None:
-        """Write the buffered publications to the log. On a full disk, report them as not stored; other errors raise."""
+        """Write the buffered publications to the log.
+
+        If the disk is full, they are reported with NotStored events. Other errors are raised.
+        """
         batch, self._gathered = self._gathered, []
         if not batch:
             return
@@ -302,7 +312,10 @@ class OutputWriter:
             self._rotate()
 
     def _time_s(self) -> float:
-        """Return the time used to expire old output, ignoring recent clock jumps so that they delete no data."""
+        """Return the current time for deciding which log segments have expired.
+
+        Recent jumps of the system clock are ignored, so that a wrong clock does not delete data.
+        """
         before_s, self._read_s = self._read_s, time.monotonic()
         return self._clock.read(time.time(), self._read_s - before_s)
 

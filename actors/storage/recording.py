@@ -46,7 +46,10 @@ class Recorder:
         self._clock: SteadyClock | None = None
 
     def add(self, at_s: float, signals: Signals) -> None:
-        """Buffer one interval's metrics, unless its time is implausible or repeated, and write a file if one is due."""
+        """Buffer one sample of the metrics, and write the buffer to a file when it is full or old enough.
+
+        A sample with an implausible or repeated timestamp is dropped.
+        """
         if self._clock is None:
             self._clock = SteadyClock(at_s - signals.interval_s)
         if self._clock.read(at_s, signals.interval_s) != at_s:
@@ -101,7 +104,7 @@ def write(path: Path, rows: Iterable[Row]) -> None:
 
 
 class Recording:
-    """Recorded autoscaler metrics in a Parquet file or folder. Opening and each iteration raise RecordingError."""
+    """Reads recorded autoscaler metrics from a Parquet file or folder. Raises RecordingError if they are unreadable."""
 
     def __init__(self, path: Path | str) -> None:
         self.path = Path(path)

@@ -54,9 +54,15 @@ from cluster.messages import Store
 FORMAT = 3
 """The version of the session database's format. Files of all earlier versions can still be opened."""
 TOOK_KEPT = 200_000
-"""Maximum number of publishers whose last sequence is kept. The least recent are deleted when the file is opened."""
+"""Maximum number of publishers whose last sequence number is stored.
+
+The least recently active ones are deleted when the file is opened.
+"""
 ROWS_PER_STATEMENT = 48
-"""Each number of rows needs its own prepared statement, and sqlite3 caches 128 statements."""
+"""Maximum number of rows in one INSERT statement.
+
+Each distinct row count needs its own prepared statement, and sqlite3 caches only 128 statements.
+"""
 
 _OPEN = """
 PRAGMA journal_mode = WAL;
@@ -223,7 +229,10 @@ class SessionStore:
             raise StoreError(f"{self._path}: {error}") from error
 
     def _save_watermarks(self, took: list[Took]) -> None:
-        """Insert many rows per statement. `executemany` would wait for the GIL after each row."""
+        """Save the last sequence number of each publisher.
+
+        Each statement inserts many rows, because `executemany` would wait for the GIL after each row.
+        """
         for first in range(0, len(took), ROWS_PER_STATEMENT):
             rows = took[first : first + ROWS_PER_STATEMENT]
             values: list[object] = []

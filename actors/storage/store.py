@@ -78,7 +78,10 @@ class CoordinatorStore:
             raise StoreError(f"{self._path}: {error}") from error
 
     def write(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Atomically replace the state and save a (number, document) scaling history entry. Raises StoreError."""
+        """Save the coordinator's state and an optional scaling history entry in one transaction. Raises StoreError.
+
+        `entry` is the operation's number and its JSON document.
+        """
         try:
             with transaction(self._database):
                 self._database.execute("INSERT OR REPLACE INTO memory VALUES (0, ?)", (memory,))
@@ -106,7 +109,10 @@ class CoordinatorStore:
         self._execute("INSERT INTO lives VALUES (?, ?)", number, port)
 
     def call(self, process: str, actor: str) -> None:
-        """Durably record the Ray actor name of a broker process that began as a spare process. Raises StoreError."""
+        """Durably record which Ray actor runs a broker process. Raises StoreError.
+
+        This is needed for a process that began as a spare, because its actor does not have the default name.
+        """
         self._execute("INSERT OR REPLACE INTO names VALUES (?, ?)", process, actor)
 
     def called(self, process: str) -> str | None:

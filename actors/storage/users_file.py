@@ -39,7 +39,10 @@ Stamp = tuple[int, int, int] | None
 
 
 class UsersReader:
-    """Reads the users file. If a file that it refers to is damaged, that file's last valid content is used instead."""
+    """Reads the users file and the files that it refers to.
+
+    If a referenced file is damaged, its last valid content is used instead.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -71,7 +74,10 @@ class UsersReader:
         return document
 
     def save(self) -> None:
-        """Save the last valid contents of the files that the users file refers to. The caller must hold its lock."""
+        """Back up the last valid content of each file that the users file refers to.
+
+        The caller must hold the lock on the users file.
+        """
         try:
             if self._last_good != self._stored():
                 write_users(self._copy, msgspec.json.encode(self._last_good).decode())

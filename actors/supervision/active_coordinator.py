@@ -176,9 +176,10 @@ class ActiveCoordinator:
         self._machine.process = known if pid is None else {**known, "standby_pid": pid}
 
     def _free_slices(self) -> int | None:
-        """Return how many more broker processes fit on an external Ray cluster, or None if Ray is our own. Blocking.
+        """Return how many more broker processes fit on the Ray cluster. Blocking.
 
-        Spares count as available. Free CPUs are summed over all nodes, so fragmentation can make this an overestimate.
+        Returns None if Kittiwake started Ray itself. Spares count as available. Free CPUs are summed over all nodes, so
+        fragmentation can make this an overestimate.
         """
         if self._own:
             return None
@@ -193,7 +194,10 @@ class ActiveCoordinator:
         return cores_of_nodes()
 
     def status(self) -> dict[str, Any]:
-        """Return the status document, with a `loaded` counter that increases while starting processes make progress."""
+        """Return the cluster's status document.
+
+        Its `loaded` counter increases whenever a starting process makes progress.
+        """
         return self._machine.status() | {"loaded": self._supervisor.loaded}
 
     @property

@@ -146,7 +146,7 @@ class Autoscaling:
             self._save_state()
 
     def _log_decision(self) -> None:
-        """Log the notes of the autoscaler's newest decision, and any resizing that it recommends in `advise` mode."""
+        """Log the warnings and recommendations in the autoscaler's latest decision."""
         (entry,) = self._controller.entries(1)
         for note in entry.decision.notes:
             log.warning("the autoscaler: %s", note)

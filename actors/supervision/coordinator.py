@@ -34,9 +34,15 @@ if TYPE_CHECKING:
     from actors.supervision.active_coordinator import ActiveCoordinator
 
 RESUME_S = 1.0
-"""Delay before exiting after a failed takeover, so that the port may be free when Ray restarts the process."""
+"""How long a coordinator waits before exiting when it has failed to take over.
+
+Ray then restarts the process, and the delay gives the coordinator's port time to become free.
+"""
 LOAD_AFTER_S = 1.0
-"""Delay before a standby loads its modules, to leave the CPU to the coordinator that has just taken over."""
+"""How long a standby coordinator waits before importing its modules.
+
+This leaves the CPU to the coordinator that has just taken over.
+"""
 TAKE_S = 2.0
 """How long a starting cluster waits for the previous cluster to release the coordinator's lock file."""
 
@@ -125,7 +131,10 @@ class CoordinatorActor:
             leave(error)
 
     async def _may_follow(self) -> bool:
-        """Return whether this process may take over as coordinator, judging by the node on which the last one ran."""
+        """Return whether this process is allowed to become the active coordinator.
+
+        That depends on the node on which the previous coordinator ran.
+        """
         if self._settings.ray.spares == 0:
             return True  # there is no standby to compete with
         last = self._succession.node()
@@ -163,7 +172,10 @@ class CoordinatorActor:
         return Standby(other_name(_name()), ray.get_actor, make, ray.kill, on_change)
 
     async def stands_by(self) -> int:
-        """Return this standby's pid once it is ready to take over, or 0 if it is on the wrong node to do so."""
+        """Wait until this standby coordinator is ready to take over, and return its pid.
+
+        Returns 0 if it runs on a node from which it cannot take over.
+        """
         await self._waits.wait()
         return 0 if self._useless else os.getpid()
 
@@ -181,7 +193,10 @@ class CoordinatorActor:
         return self._active.failures
 
     async def end(self) -> bool:
-        """Stop the cluster if this is the active coordinator, and return whether it is. A standby stops waiting."""
+        """Stop the cluster and return True if this is the active coordinator.
+
+        A standby coordinator only stops waiting to take over, and returns False.
+        """
         if self._resuming is not None and self._active is None:
             self._resuming.cancel()
         elif self._resuming is not None:

@@ -21,7 +21,10 @@ log = logging.getLogger("kittiwake")
 FAILED_EXIT = 70
 """Exit status of a process whose state machine raised an exception (EX_SOFTWARE)."""
 HEAP_BLOCK_BYTES, HEAP_KEPT_BYTES = 4 << 20, 12 << 20
-"""glibc's mmap and trim thresholds, sized so that a few copies of a large frame stay on the heap."""
+"""Values for the malloc options M_MMAP_THRESHOLD and M_TRIM_THRESHOLD of glibc.
+
+They are high enough that the memory for a few copies of a large frame stays on the heap.
+"""
 HEAP_READY_MEGABYTES = 6
 """Heap memory that a process allocates at its start, so that the first large frame does not wait for new pages."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3

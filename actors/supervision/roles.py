@@ -40,7 +40,10 @@ def _load_output() -> None:
 
 
 class RoleActor:
-    """A broker process (slice) of any layer. `writes` is true if matched publications are logged to disk."""
+    """The Ray actor that runs one broker process, such as a matcher or a connection point.
+
+    `writes` is true if the cluster logs matched publications to disk.
+    """
 
     def __init__(self, writes: bool = False) -> None:
         self._layer: str | None = None  # set by `start`
@@ -86,7 +89,10 @@ class RoleActor:
         return self._layer is None
 
     async def begin(self) -> None:
-        """Preload only the modules common to all layers, for a process that is about to be assigned to one."""
+        """Import the modules that every kind of broker process needs.
+
+        Unlike `warm`, this is for a process that is about to be assigned to a layer.
+        """
         await asyncio.to_thread(_load_shell)
 
     async def warm(self) -> None:

@@ -18,7 +18,10 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 REFILL_S = 0.5
-"""A used spare process is replaced only once recovery or scaling has ended. This is how often to check for that."""
+"""Interval between checks whether the pool of spare processes may be refilled.
+
+Refilling waits until the current recovery or scaling operation has ended.
+"""
 CALM_S = 30.0
 """Maximum delay before replacing a used spare process, even if the recovery or scaling is still running."""
 RETRY_S = 30.0
@@ -72,9 +75,10 @@ class Spares:
         return len(self._spares)
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
-        """Fill the pool of spare processes, reusing any left over from startup or from the last coordinator (`found`).
+        """Fill the pool of spare processes for the first time.
 
-        Surplus processes are killed.
+        Spares left over from startup or from the previous coordinator (`found`) are reused, and surplus ones are
+        killed.
         """
         found = [*self._first, *found]
         self._first.clear()

@@ -34,7 +34,10 @@ log = logging.getLogger("kittiwake")
 
 
 class Where(Enum):
-    """The location of the last coordinator relative to this process, which decides whether it may take over."""
+    """Where the previous coordinator ran: on this node, on another live node, or on a dead node.
+
+    This decides whether this process may take over.
+    """
 
     HERE = "here"
     """The last coordinator ran on this node, so whoever gets the lock file takes over."""
@@ -45,14 +48,17 @@ class Where(Enum):
 
 
 def where(last: str, own: str, alive: Collection[str]) -> Where:
-    """Locate the last coordinator's node relative to this process's node, given the set of live nodes."""
+    """Return whether the previous coordinator ran on this node, on another live node, or on a dead node."""
     if last == own:
         return Where.HERE
     return Where.ELSEWHERE if last in alive else Where.LOST
 
 
 class Succession:
-    """The coordinator's leader lock, and a file that marks the cluster as running. `run` is this launch's id."""
+    """Elects the active coordinator with a lock file.
+
+    A second file marks the cluster as running. `run` identifies this launch of the cluster.
+    """
 
     def __init__(self, directory: Path, run: str) -> None:
         self._lock_path = directory / LOCK_FILE

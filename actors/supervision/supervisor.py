@@ -26,7 +26,7 @@ STOP_S = 20.0
 """How long a stopping process may take to close its ports and finalise its output files before it is killed."""
 
 LOADING_S, LEAST_S = 5.0, 0.1
-"""Interval between progress checks of a starting process, and the CPU time per interval that counts as progress."""
+"""A starting process counts as making progress if it uses more than LEAST_S of CPU time in LOADING_S."""
 
 log = logging.getLogger("kittiwake")
 deaths = logging.getLogger("kittiwake.deaths")
@@ -80,7 +80,10 @@ class RaySupervisor:
             self._run(self._begin(peer, incarnation, client_address, making))
 
     def _take_spare(self, name: str) -> Any | None:
-        """Take a spare process and record which broker process it becomes. Return None if a new one must be started."""
+        """Assign a spare process to run the broker process `name`, and return its actor.
+
+        Returns None if there is no spare, or if the disk is too full to record the assignment.
+        """
         spare = self._spares.take()
         if spare is None:
             return None
@@ -114,7 +117,10 @@ class RaySupervisor:
         self._run(self._watch(peer, incarnation, self._found(peer, incarnation)))
 
     async def spares(self, processes: Iterable[tuple[Peer, int]]) -> list[tuple[str, Any]]:
-        """Return the previous coordinator's spare processes, except those now in use as one of `processes`."""
+        """Return the unused spare processes that the previous coordinator left behind.
+
+        Former spares that now run one of `processes` are excluded.
+        """
         used = {self._store.called(actor_name(peer, incarnation)) for peer, incarnation in processes}
         return await asyncio.to_thread(_unused, used)
 
@@ -152,7 +158,10 @@ class RaySupervisor:
                 self._shell.dispatch(SpawnFailed(peer, incarnation, reason))
 
     async def _report_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
-        """Report to the coordinator that a starting process still uses CPU. On a busy host it can take minutes."""
+        """Periodically tell the coordinator that a starting process is still making progress.
+
+        Progress is judged by CPU use. On a busy host, starting can take minutes.
+        """
         before_s = 0.0
         while True:
             await asyncio.sleep(LOADING_S)

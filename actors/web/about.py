@@ -63,8 +63,9 @@ class About:
         )
 
     def _outlines(self) -> list[dict[str, Any]]:
-        """Return the map outlines, with URLs relative to the scripts. One with a `bbox` applies to stations inside
-        it.
+        """Return the URLs of the geographic outlines that the map can draw as its background.
+
+        The URLs are relative to the page's scripts. An outline with a `bbox` applies to the stations inside that box.
         """
         if self.outline is not None:
             return [{"url": "../outline"}]

@@ -8,9 +8,10 @@ from cluster.config import Config
 
 
 def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[str]:
-    """Return lines with the URLs of the map and the console, and a hint if the map lacks a login.
+    """Return the lines to print with the URLs of the map and the console.
 
-    Generates a new console key, unless `keep_key` is set and a key exists.
+    A hint is added if the cluster has users but the map has no credentials. Generates a new console key, unless
+    `keep_key` is set and a key exists.
     """
     key = (read_key(config) if keep_key else None) or new_key(config)
     lines = [f"the map: {url}  the console: {url}cluster#{key}"]

@@ -105,7 +105,11 @@ async def _any_address(config: Config) -> str:
 async def _open_tls(
     config: Config, files: TlsFiles, factory: Callable[[], asyncio.Protocol], host: str, port: int
 ) -> asyncio.Transport:
-    """Open a TLS connection that trusts `web.ca`, or else pins the cluster's own certificate regardless of name."""
+    """Open a TLS connection to the cluster.
+
+    The server is verified against `web.ca` if that is set. Otherwise the cluster's own certificate is pinned, and the
+    host name is not checked.
+    """
     certificates = _own_certificates(files.certificate)
     names = []
     if config.web.ca is not None:

@@ -31,9 +31,9 @@ REFUSED_RETRY_S = 10.0
 USERS_LAG_S = 5.0
 """Time allowed for a change of the users file to take effect in the cluster."""
 HISTORY_LAG_S = 10.0
-"""Approximate delay until a reading that a subscription missed appears in the history."""
+"""Approximate delay until a published reading appears in the stored history."""
 HISTORY_PATIENCE_S = 1.0
-"""Maximum time that a new map query waits for stored earlier readings before its result is shown."""
+"""How long the map waits for historical readings to load before it shows the result of a new query."""
 
 ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
 Recent = Callable[[str, int], Awaitable[list[Reading]]]
@@ -62,14 +62,20 @@ class Feed:
         return "unreachable" if self._client is not None and not self._client.connected else self._state
 
     def follow_pictures(self) -> None:
-        """Keep one subscription per open map query. If the cluster is unavailable, show the cached data."""
+        """Update the subscriptions after a map query was opened or closed.
+
+        If the cluster is unavailable, the queries are answered from cached data.
+        """
         self._pictures_changed.set()
         if self.state in ("unreachable", "refused"):
             for picture in self._portal.pictures.values():
                 self._portal.complete(picture)
 
     async def run(self) -> None:
-        """Feed readings to the live map until cancelled, starting afresh whenever the web user's permission changes."""
+        """Feed readings to the live map until cancelled.
+
+        Whenever the permissions of `web.user` change, the map's readings are discarded and loaded again.
+        """
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
             changes = self._permission_changes()
@@ -119,7 +125,10 @@ class Feed:
         self._pictures_changed.clear()
 
     async def _connect(self) -> None:
-        """Stay connected to the cluster while any map query is open. After a failure, return after the retry delay."""
+        """Connect to the cluster, and stay connected while any map query is open.
+
+        After a failure, sleeps for the retry delay and returns.
+        """
         try:
             try:
                 async with self._site.connect() as self._client:
@@ -191,7 +200,10 @@ class Feed:
                 stations.take(reading.station, _measurement(reading), publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
-        """Periodically reload stored readings for the quantities that have missed some, or have no live data."""
+        """Periodically fill gaps in the map's data from the stored history.
+
+        This covers the quantities for which readings may have been missed, and those without live data.
+        """
         while True:
             incomplete, self._incomplete = self._incomplete, set()
             await asyncio.sleep(HISTORY_LAG_S)
@@ -221,7 +233,10 @@ class Feed:
 
 
 def _measurement(reading: Reading) -> Measurement:
-    """Convert a reading for the map, dropping invalid coordinates such as 0, 0, which GPS sends without a fix."""
+    """Convert a reading to a Measurement, discarding invalid coordinates.
+
+    The position 0, 0 counts as invalid, because GPS receivers send it when they have no fix.
+    """
     latitude, longitude = reading.latitude, reading.longitude
     if (
         latitude is None

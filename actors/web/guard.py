@@ -60,9 +60,10 @@ def install(app: web.Application, settings: WebSettings) -> None:
 
 
 def visitor_address(request: web.Request, settings: WebSettings) -> str:
-    """Return the client address for rate limits: the last hop, via `X-Forwarded-For`, that is not a trusted proxy.
+    """Return the visitor's IP address, for rate limiting.
 
-    An IPv6 address is reduced to its /64 network, because one household controls all of it.
+    Behind trusted proxies, this is the last address in `X-Forwarded-For` that is not such a proxy. An IPv6 address is
+    reduced to its /64 network, because one household controls all of it.
     """
     proxies = [ipaddress.ip_network(proxy, strict=False) for proxy in settings.proxies]
     forwarded = ",".join(request.headers.getall("X-Forwarded-For", [])).split(",")

@@ -25,7 +25,10 @@ T = TypeVar("T")
 ATTRIBUTE_COLUMNS = ["numbers", "integers", "strings", "flags", "nulls"]
 TURN_S = 0.003
 ROWS_AT_ONCE = 256
-"""Rows converted to Python objects per call, which takes about TURN_S."""
+"""Number of rows converted to Python objects in one step, small enough not to stall the event loop.
+
+A step takes about TURN_S.
+"""
 
 
 def open_output(config: Config) -> Log | None:
@@ -67,7 +70,7 @@ def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
 
 
 def _entries(kind: str, entries: pa.Array) -> list[tuple[str, Value]]:
-    """Return the attributes' (name, value) pairs in a range of rows of one of the ATTRIBUTE_COLUMNS."""
+    """Convert the Arrow entries of one attribute column to (name, value) pairs."""
     if kind == "nulls":
         return [(name, None) for name in entries.to_pylist()]
     names, values = entries.flatten()
@@ -82,7 +85,7 @@ def microseconds_in(table: pa.Table, column: str) -> list[int]:
 
 
 async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
-    """Yield the items, and yield to the event loop whenever the caller has worked for TURN_S."""
+    """Iterate over the items, letting other tasks run every TURN_S seconds."""
     until_s = time.monotonic() + TURN_S
     for item in items:
         yield item

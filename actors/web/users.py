@@ -1,4 +1,4 @@
-"""Loads the users file for the web process, into the same login and permission checker (Gate) as the cluster uses."""
+"""Loads the users file, so that the web process can check logins and permissions as the cluster does."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ AGAIN_S = 60.0
 
 
 class KnownUsers:
-    """Tracks the users file. If it becomes unreadable, the last valid version applies; without one, nobody has
-    access.
+    """Keeps the web process's copy of the users file up to date.
+
+    If the file becomes unreadable, its last valid version applies. If there is no such version, nobody has access.
     """
 
     def __init__(self, config: Config) -> None:

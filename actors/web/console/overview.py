@@ -22,7 +22,10 @@ LOSSES: Final = {
     "abandoned": "Unacknowledged publications abandoned in a crash",
     "output_lost": "Rows of the matched output not written, as the disk was full",
 }
-"""Labels of the counters that mean data loss. Drops by `latest_per_key` are excluded: the subscriber chose them."""
+"""Display labels for the counters that indicate data loss.
+
+Drops by the `latest_per_key` policy are not included, because the subscriber asked for them.
+"""
 RECENT_S: Final = 60
 SLICES_SHOWN: Final = 12
 CHANGES_SHOWN: Final = 20
@@ -41,7 +44,7 @@ class LoadSample(NamedTuple):
     losses: Counter[tuple[str, int, int]]
     """The data loss counters, keyed by counter name, connection point number and restart number."""
     incarnations: dict[int, int | None]
-    """Each connection point's restart number (incarnation) by its number, or None while it starts."""
+    """Maps each connection point's number to its restart number, or to None while it is starting."""
     grid: Document | None = None
     """The matchers' layout: how many partitions of the subscriptions, and how many copies of each."""
 
@@ -143,7 +146,10 @@ def _slice_findings(status: Document) -> Iterator[Document]:
 
 
 def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document]:
-    """Yield a warning for each restarted connection point, because no counter records the messages lost with it."""
+    """Yield a warning for each connection point that restarted between the two samples.
+
+    No counter records the messages that a restart loses.
+    """
     for slot, incarnation in earlier.incarnations.items():
         if incarnation is not None and now.incarnations.get(slot) not in (None, incarnation):
             missed = "Its clients without a durable session have missed what came meanwhile."
@@ -164,7 +170,10 @@ def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator
 
 
 def _layer(layer: str, status: Document) -> Document:
-    """Summarise a layer, with up to SLICES_SHOWN of its processes: first those not serving, then the busiest."""
+    """Return the console's summary of one layer and its processes.
+
+    At most SLICES_SHOWN processes are included. Those that are not serving are preferred, then the busiest.
+    """
     slices = [
         {
             "slot": member["slot"],

@@ -37,16 +37,20 @@ class SeenPublication(NamedTuple):
     """Its position in the log of matched publications: the exit point's number, and the offset."""
 
     def reaches(self, names: Collection[str]) -> bool:
-        """Return whether a filter that tests the attributes `names` may receive this publication. Any filter may
-        receive a reading, but a rule's result goes only to filters that test the rule's name.
+        """Return whether this publication is visible to a filter that uses the attributes `names`.
+
+        An ordinary reading is visible to every filter. A rule's result is visible only to filters that test the
+        attribute with the rule's name.
         """
         if not self.publisher.startswith(PUBLISHER_PREFIX):
             return True
         return (SHARED_ATTRIBUTE if SHARED_ATTRIBUTE in self.attributes else NAME_ATTRIBUTE) in names
 
     def shown(self, first: Collection[str] = ()) -> Document:
-        """Return the publication as JSON, listing the attributes named in `first` before the others. Numbers become
-        strings, because JavaScript rounds large integers.
+        """Return the publication as JSON for the console.
+
+        The attributes named in `first` come before the others. Numbers become strings, because JavaScript rounds large
+        integers.
         """
         names = sorted(self.attributes, key=lambda name: (name not in first, name))[:ATTRIBUTES_SHOWN]
         return {
@@ -69,7 +73,9 @@ class Recipients(NamedTuple):
 async def pages_backwards(
     config: Config, before: Mapping[int, int] | None = None
 ) -> AsyncIterator[tuple[list[SeenPublication], int]]:
-    """Yield pages of logged publications, newest first, each from one exit point, with its rough size in bytes.
+    """Read the log of matched publications backwards, one page at a time.
+
+    Yields each page with its approximate size in bytes. A page holds publications of one exit point, newest first.
 
     Args:
         before: The offset, by slot, at which an earlier search stopped.

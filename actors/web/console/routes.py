@@ -65,7 +65,10 @@ class _Find(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Why(msgspec.Struct, forbid_unknown_fields=True):
-    """A request to explain a publication's delivery: a logged or pasted one, and optionally a subscriber."""
+    """The body of a request to explain why a publication was or was not delivered.
+
+    The publication is a `row` of the output log or a pasted `line`. The subscriber is optional.
+    """
 
     row: tuple[Offset, Offset] | None = None
     line: str = ""
@@ -153,7 +156,10 @@ class _Console:
         raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
 
     async def _about(self, login: OperatorLogin | None) -> Document:
-        """Return the console's static settings. `option` is the --config option that commands need for this cluster."""
+        """Return the static settings that the console page needs.
+
+        `option` is the --config option that selects this cluster on the command line.
+        """
         config, gate = self._config, await self._access.gate()
         is_alone = len(await asyncio.to_thread(running)) < 2
         return {

@@ -1,4 +1,6 @@
-"""Determines how far a publication got towards one client, in five stages ("stops") from published to consumed.
+"""Determines which delivery stage a publication reached on its way to one client.
+
+There are five stages, called stops, from published to consumed.
 
 There are two sources of evidence. The row in the matched output records which subscriptions matched at the time. The
 connection point reports the state of recent notifications (`cluster/verdict.py`). A stage without evidence is
@@ -19,7 +21,10 @@ STOPS: Final = ("published", "matched", "queued", "delivered", "consumed")
 
 
 class Way(NamedTuple):
-    """How far a publication got towards a client. `stop` is the last known stage; it passed all earlier ones."""
+    """The delivery status of one publication for one client.
+
+    `stop` is the last known delivery stage. The publication has passed all earlier stages.
+    """
 
     stop: str
     state: Literal["passed", "waiting", "ended", "unknown"]
@@ -63,7 +68,7 @@ def _names(why: Document) -> set[str]:
 
 
 def _without_trace(subscription: Document, client: Document | None) -> Way:
-    """Return how far a matched publication got, when the connection point has no record of its delivery."""
+    """Infer the delivery status of a matched publication for which there is no delivery record."""
     if client is None or not client["durable"] or "rule" in subscription:
         return Way("queued", "unknown", "It matched. The connection point has no record of what became of it.")
     text = "It matched and has left the durable queue, which keeps no record of that."
@@ -73,7 +78,7 @@ def _without_trace(subscription: Document, client: Document | None) -> Way:
 
 
 def _by_trace(publication: SeenPublication, why: Document) -> Way | None:
-    """Return how far a publication got according to the connection point's delivery record, or None without one."""
+    """Return a publication's delivery status from the connection point's delivery record, or None if it has none."""
     subscriber = why.get("subscriber") or {}
     trace, subscription = subscriber.get("notification"), subscriber.get("subscription")
     if trace is None or (subscription is not None and subscription["number"] not in trace["numbers"]):
@@ -106,7 +111,7 @@ def _delay(subscriber: Document) -> str:
 
 
 def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str, why: Document) -> Way:
-    """Return how far a publication got, when the output log does not list this subscription among its matches."""
+    """Return the delivery status of a publication that was not logged as a match for this subscription."""
     subscription = (why.get("subscriber") or {}).get("subscription")
     is_later = subscription is not None and (subscription["asked_us"] or 0) > publication.accepted_us
     if client_id in recipients.clients:
@@ -123,7 +128,10 @@ def _by_row(publication: SeenPublication, recipients: Recipients, client_id: str
 
 
 def _by_verdict(publication: SeenPublication, why: Document) -> Way:
-    """Return how far a publication got that the operator pasted in and that is not in the output log."""
+    """Return the delivery status of a publication that the operator entered by hand.
+
+    Such a publication has no row in the output log.
+    """
     verdict = why["delivery"] or {"code": "", "detail": ""}
     code, detail, mismatch = verdict["code"], verdict["detail"], _mismatch(why)
     if code == "rejected":

@@ -29,7 +29,7 @@ class SharedAnswers:
         self._answers: dict[Hashable, asyncio.Future[Any]] = {}
 
     async def get(self, key: Hashable, ask: Callable[[], Awaitable[T]], keep_s: float) -> T:
-        """Return the result of `ask`, sharing a call for this key that is running or finished within `keep_s`."""
+        """Call `ask`, and cache its result under `key` for `keep_s` seconds. Concurrent callers share one call."""
 
         def expire_later(done: asyncio.Future[T]) -> None:
             if not done.cancelled():

@@ -25,7 +25,10 @@ from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 
 FOUND_MAX = 20
 SEARCH_S = 2.0
-"""Time budget for searching the output log for a publication, after which a position to continue from is returned."""
+"""Time limit for one search of the output log.
+
+A search that reaches the limit returns a position from which it can be continued.
+"""
 COMMAND_CHARACTERS: Final = 4_000
 
 
@@ -130,7 +133,10 @@ async def _likeliest(
 
 
 def _distance(text: str, publication: SeenPublication, config: Config) -> tuple[float, int]:
-    """Return how many predicates keep the filter from matching, and how many of those could not be evaluated."""
+    """Measure how far a filter is from matching a publication.
+
+    Returns the number of predicates that prevent a match, and how many of those could not be evaluated.
+    """
     try:
         failing = read_text(text, config)[0].explain(publication.attributes).to_change()
     except FilterError:  # the text is truncated, or uses context variables

@@ -43,7 +43,10 @@ POLL_S = 1.0
 STEP_ROWS = 50_000
 """Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
-"""A station with more recent readings than this is loaded as hourly means. 300 fits a day of 5-minute readings."""
+"""Maximum number of raw readings loaded per station. Above it, hourly means are loaded instead.
+
+300 is enough for a day of 5-minute readings.
+"""
 STATION_CHARACTERS: Final = 256
 VALUE_MAX: Final = 1e300
 """Readings with larger values are not indexed, because their sums could overflow."""
@@ -93,7 +96,10 @@ class History:
         return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query)
 
     async def _permission(self) -> Permission | None:
-        """Return what the web user may receive, or None without an output log or if the user is missing or disabled."""
+        """Return the permissions of `web.user`, which determine the readings that visitors may see.
+
+        Returns None if the cluster has no output log, or if that user is missing or disabled.
+        """
         if self._config.output.path is None:
             return None
         return (await self._users.gate()).permission(self._config.web.user)
@@ -168,7 +174,10 @@ class History:
     async def _gather(
         self, table: pa.Table, permission: Permission, found: defaultdict[tuple[str, str], NewReadings]
     ) -> None:
-        """Add the table's readings that visitors may see to `found`, by station and quantity."""
+        """Extract the readings from a table of log rows, and add them to `found`.
+
+        Readings that visitors may not see are skipped.
+        """
         accepted, published = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, published, strict=True)
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):

@@ -48,7 +48,10 @@ where excluded.n >= hour.n
 
 
 class OutputPosition(NamedTuple):
-    """The next offset to index in one exit point's log, and a timestamp used to detect that the log was recreated."""
+    """How far one exit point's log has been indexed.
+
+    `next` is the next offset to read. `accepted_us` is used to detect that the log was deleted and recreated.
+    """
 
     next: int
     accepted_us: int
@@ -77,7 +80,10 @@ def hour_end(time_ms: int) -> int:
 
 
 def prepare(path: Path, quantities: Collection[str]) -> None:
-    """Create the index file if it is missing. If a measured quantity is new, arrange to index the whole log again."""
+    """Create the index file if it is missing, and record which measured quantities it covers.
+
+    If a quantity is new, the read positions are reset, so that the whole log is indexed again.
+    """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
         _check_format(database, path)
@@ -153,7 +159,10 @@ class HistoryIndex:
         return self._integer("select max(time) from reading where series = ?", series) or 0
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
-        """Return whether all raw readings of a time range are still stored, and number no more than `most`."""
+        """Return whether a time range can be served from raw readings.
+
+        All of its raw readings must still be stored, and there must be no more than `most`.
+        """
         span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
         within = "where series = ? and time > ? and time <= ?"
         count = self._integer(f"select sum(n) from hour {within}", *span) or 0
@@ -168,7 +177,10 @@ class HistoryIndex:
         return self._points("time, sum / n, low, high from hour", series, after_ms, until_ms)
 
     def period(self, series: int, after_ms: int, until_ms: int) -> Point | None:
-        """Aggregate the hours that end within a range into one point (the mean of their means), or return None."""
+        """Aggregate a time range into one point, or return None if it has no data.
+
+        The point's mean is the mean of the hourly means, over the hours that end within the range.
+        """
         statement = "select avg(sum / n), min(low), max(high) from hour where series = ? and time > ? and time <= ?"
         mean, low, high = self._execute(statement, (series, after_ms, until_ms)).fetchone()
         return None if mean is None else Point(until_ms, mean, low, high)

@@ -39,7 +39,7 @@ def chart_of(index: HistoryIndex, station: str, quantity: str, days: int, until_
 
 
 def _midnights(until_ms: int, days: int, zone: tzinfo) -> list[int]:
-    """Return the midnights that bound `days` days, the last of which contains `until_ms`."""
+    """Return the day boundaries of a chart that spans `days` days and ends on the day of `until_ms`."""
     last = datetime.fromtimestamp((until_ms - 1) / 1000, zone).date()
     dates = (last + timedelta(offset) for offset in range(1 - days, 2))
     return [round(datetime.combine(date, time(), zone).timestamp()) * 1000 for date in dates]

@@ -1,8 +1,10 @@
-"""The time that the map shows for one measured quantity: its newest reading's, ignoring sensors with a wrong clock.
+"""Derives the live map's current time from the timestamps of the readings.
 
-The clock advances with the readings. A station *dissents* if its series restarts far behind the clock, or if its
-reading is far ahead of both the clock and the cluster's time. A few dissenters mean wrong sensor clocks, and a majority
-means a restarted replay. The clock therefore jumps only if more stations agree on another time than on the current one.
+Each measured quantity has its own clock, which follows the newest reading and ignores sensors with a wrong time.
+
+A station *dissents* if its series restarts far behind the clock, or if its reading is far ahead of both the clock and
+the cluster's time. A few dissenters mean wrong sensor clocks, and a majority means a restarted replay. The clock
+therefore jumps only if more stations agree on another time than on the current one.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ class CityClock:
             self.time_s = max(clock_s, time_s)
 
     def vote(self) -> None:
-        """Move the map's clock if most live stations agree on a very different time, as after a replay restarts."""
+        """Reset the map's time if most stations report a very different time.
+
+        This happens when a replay of recorded readings starts over. Only stations with live data count.
+        """
         if not self._dissenters or self.time_s is None:
             return
         times = {name: one.newest.time_s for name, one in self._series.items() if one.publisher is not None}

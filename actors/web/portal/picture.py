@@ -19,13 +19,19 @@ from actors.web.portal.stations import Stations
 
 
 class Picture:
-    """The stations that match one map query. `city` holds the stations of every quantity."""
+    """The result of one map query: the stations that match it.
+
+    `city` maps each measured quantity to all of its stations.
+    """
 
     def __init__(self, number: int, query: MapQuery, city: Mapping[str, Stations], now_ms: int) -> None:
         self.number = number
         self.query = query
         self.whole = False
-        """Whether this query result can be shown: its subscription has delivered all retained readings, or failed."""
+        """Whether the query result is ready to be shown.
+
+        It is ready once its subscription has delivered all retained readings, or has failed.
+        """
         self.refused = False
         self.version = 0
         self.wanted_ms = now_ms

@@ -34,7 +34,10 @@ class Area(NamedTuple):
         return self.south <= latitude <= self.north and self.west <= longitude <= self.east
 
     def widened(self) -> Area:
-        """Round the box outwards to a grid whose cells are about half its size, so that similar boxes become equal."""
+        """Enlarge the box by snapping its edges to a grid, so that similar boxes become equal.
+
+        A grid cell is about half the size of the box.
+        """
         span = max(self.north - self.south, self.east - self.west, SMALLEST_SPAN)
         cell = 2.0 ** (math.floor(math.log2(span)) - 1)
         return Area(

@@ -22,9 +22,12 @@ HOUR_S = 3600
 ALARM_HOURS = 24
 """How many hours back the map lists the times at which a station crossed a pollution limit."""
 KEPT_HOURS = ALARM_HOURS + 24
-"""Hours of data kept: the oldest crossing needs the mean of the 24 hours before it."""
+"""Hours of data kept per station.
+
+This covers ALARM_HOURS, plus the 24 hours needed to compute a daily mean at the start of that period.
+"""
 RESTART_S = 3 * HOUR_S
-"""A station's data is reset if a different publisher sends a reading this much older than the newest one."""
+"""A backward jump in a station's timestamps of this size resets its data, if the publisher has changed too."""
 
 HoursNeeded = Mapping[int, int]
 """For each averaging period in hours, the minimum number of hours that must have data."""
@@ -108,7 +111,10 @@ class StationSeries:
             self._drop_old_hours()
 
     def fill(self, readings: Sequence[Measurement]) -> None:
-        """Merge in stored readings (oldest first). Each hour keeps the stored or the live data, whichever has more."""
+        """Merge historical readings, given oldest first, into the series.
+
+        For each hour, either the historical or the live data is kept, whichever has more readings.
+        """
         if self.publisher is None and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
             _add(self._hours, self.newest)
@@ -129,7 +135,10 @@ class StationSeries:
         return StationRow(self.name, latitude, longitude, time_s, self._interval_s(), value, *means)
 
     def crossings(self, limit: float, hours: int, needed: HoursNeeded, until_s: float) -> Iterator[Crossing]:
-        """Yield the limit crossings of the `hours`-hour mean in the ALARM_HOURS before `until_s`, oldest first."""
+        """Yield each time that the station's running mean crossed `limit`, oldest first.
+
+        The mean is taken over `hours` hours. Only the ALARM_HOURS before `until_s` are searched.
+        """
         last = _hour_of(until_s)
         was_above = None
         for number in range(last - ALARM_HOURS, last + 1):
@@ -158,7 +167,10 @@ def _hour_of(time_s: float) -> int:
 
 
 def _add(hours: dict[int, _Hour], reading: Measurement) -> None:
-    """Add a reading to its hour. A reading within the hour's known time range is skipped as a duplicate."""
+    """Add a reading to the aggregate of its hour.
+
+    A reading between that hour's first and last timestamp is skipped as a duplicate.
+    """
     time_s = reading.time_s
     hour = hours.get(number := _hour_of(time_s))
     if hour is None:

@@ -1,4 +1,7 @@
-"""All stations that measure one quantity. Every map query on it shows a subset, so their results are consistent."""
+"""Holds the live map's data for all stations that measure one quantity, such as NO2.
+
+All map queries for the quantity read from this one copy, so their results are consistent.
+"""
 
 from __future__ import annotations
 

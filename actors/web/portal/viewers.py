@@ -26,7 +26,10 @@ from cluster.config import WebSettings
 from cluster.errors import RefusedError
 
 PICTURES_MAX = 200
-"""Beyond this many distinct open map queries, a new one gets the whole city's stations, which the browser crops."""
+"""Maximum number of distinct open map queries.
+
+Beyond it, a new query gets the stations of the whole city, and the browser crops them to its area.
+"""
 LINGER_MS = 30_000
 """How long a map query and its subscription stay open without a viewer."""
 QUERIES_PER_S = 10
@@ -47,13 +50,16 @@ class Viewer:
     version: int | None = None
     status: bytes = b""
     asked: tuple[int, Picture] | None = None
-    """The number of the browser's pending query, and the set of stations (picture) that will answer it."""
+    """The browser's pending query, as (request number, result being prepared)."""
     paid_until_ms: int = 0
-    """Rate limit state: each query adds its cost in milliseconds, and is refused if this gets a second ahead of now."""
+    """The time up to which this browser has used its query rate limit.
+
+    Each query advances it by the query's cost. A query is refused if it gets a second ahead of the current time.
+    """
 
 
 class Portal:
-    """The live map's state: its viewers, the results of their queries, and each quantity's stations (`city`)."""
+    """The state of the live map: the connected browsers, their query results, and the stations' data."""
 
     def __init__(self, settings: WebSettings, quantities: Iterable[str], needed: HoursNeeded) -> None:
         self.needed = needed
@@ -104,7 +110,10 @@ class Portal:
         viewer.asked = ask.ask, self.pictures[query]
 
     def complete(self, picture: Picture, *, refused: bool = False) -> None:
-        """Mark a map query's result as ready at the next refresh. `refused` means that its subscription was refused."""
+        """Mark a map query's result as ready, so that the next refresh shows it.
+
+        `refused` means that the cluster refused the query's subscription.
+        """
         self._completed[picture] = refused
 
     def clear_readings(self) -> None:
@@ -160,7 +169,10 @@ class Portal:
         )
 
     def _close(self, query: MapQuery) -> None:
-        """Close a map query, and mark the stations that no other query covers as no longer live."""
+        """Close a map query.
+
+        Its stations no longer count as live, unless another open query covers them.
+        """
         del self.pictures[query]
         if MapQuery(query.quantity) in self.pictures:
             return
