@@ -44,7 +44,7 @@ class Arrivals:
                 )
 
     def start(self, *, cold: bool) -> None:
-        """Start the broker processes (slices), unless only the coordinator crashed and they are still running.
+        """Start the broker processes, unless they are still running after a coordinator crash.
 
         With `cold`, the whole cluster was stopped, so every slice is started.
         """
@@ -59,7 +59,7 @@ class Arrivals:
             self._recoveries.replace(list(shared.records), "the cluster was stopped")
 
     def join(self, peer: Peer, join: Join) -> None:
-        """Register a joining process, or stop it if it is not the one most recently started for its slot."""
+        """Register a broker process that asks to join the cluster, or stop it if it is stale."""
         shared = self._shared
         record = shared.records.get(peer)
         if record is None and shared.state in (State.RESUMING, State.SERVING):
@@ -126,9 +126,10 @@ class Arrivals:
             self._steps.advance()
 
     def resume(self) -> None:
-        """Resume the work that a coordinator crash interrupted, once every process has rejoined or is considered dead.
+        """Resume the work that a coordinator crash interrupted.
 
-        This includes leaving slices, which may still have messages to deliver.
+        Does nothing until every process has rejoined or is considered dead. This includes leaving slices, which may
+        still have messages to deliver.
         """
         shared = self._shared
         view = shared.in_force
@@ -158,7 +159,10 @@ class Arrivals:
         self._steps.resume(peers, "the coordinator restarted")
 
     def _is_dead(self, peer: Peer, record: SliceRecord, dead_incarnations: Mapping[Peer, int]) -> bool:
-        """Return whether a process must be replaced. One that was leaving anyway and did not rejoin need not be."""
+        """Return whether a process is dead and must be replaced.
+
+        A process that was being removed and has not rejoined the restarted coordinator needs no replacement.
+        """
         if record.join is None:
             return peer in self._expected
         return record.dead or record.incarnation <= dead_incarnations.get(peer, 0)

@@ -13,9 +13,9 @@ from cluster.messages import AskSeen, Peer, SeenLately, Send
 
 
 class AttributeQueries:
-    """Asks one matcher of each replica set (copy) which attributes it has seen recently, and merges the replies.
+    """Queries the matchers for the attributes of recent publications, and merges their replies.
 
-    If a crash loses a reply, the connection point repeats its request.
+    One matcher of each replica set is asked. If a crash loses a reply, the connection point repeats its request.
     """
 
     def __init__(self, shared: SharedState) -> None:
@@ -25,7 +25,7 @@ class AttributeQueries:
         self._answers: dict[Peer, SeenLately] = {}
 
     def take(self, peer: Peer, message: AskSeen | SeenLately) -> None:
-        """Forward a query for recent attributes to the matchers, or collect a reply and respond after the last."""
+        """Handle a connection point's query for recently published attributes, or a matcher's reply to it."""
         if isinstance(message, AskSeen):
             self._ask(peer, message)
         elif self._waiting:

@@ -48,11 +48,17 @@ class ConditionsCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     of: list[str] = []
     device: Device = {}
     retirement: int = 0
-    """With `retire`: the id of an earlier request whose result is wanted, or 0 for a new request."""
+    """The id of an earlier request to delete a device's state (`retire`), to poll for its result.
+
+    0 starts a new request.
+    """
 
 
 class AwaitedChange(NamedTuple):
-    """A request to change a condition, whose reply waits until the change has taken effect at all connection points."""
+    """A pending request to change a condition.
+
+    It is answered once the change has taken effect at all connection points.
+    """
 
     peer: Peer
     incarnation: int
@@ -73,7 +79,7 @@ class ConditionKeeper:
         self._distributed = shared.stored.conditions_version
         self._awaited: list[AwaitedChange] = []
         self._started_ms: dict[int, int] = {}
-        """When a connection point was last asked to start each condition, keyed by the condition's generation."""
+        """The time of the last request to start each condition, keyed by `Definition.generation`."""
         self._renewed_ms: dict[str, int] = {}
         self._retirements = Retirements()
 
@@ -244,7 +250,10 @@ class ConditionKeeper:
         return min((self._shared.records[peer].conditions_version for peer in self._connection_points()), default=0)
 
     def _answered(self, awaited: AwaitedChange) -> bool:
-        """Reply to a request to change a condition, unless it is still starting. Return whether the request is done."""
+        """Try to answer a pending request to change a condition, and return whether the request is finished.
+
+        The reply waits while the condition is starting.
+        """
         record, request = self._shared.records.get(awaited.peer), awaited.request
         if record is None or record.incarnation != awaited.incarnation:
             return True

@@ -65,7 +65,10 @@ class DefinitionList:
         return [former]
 
     def check_retirement(self, asked: Definition) -> None:
-        """Raise RefusedError unless the user may retire a device in the named condition, or in all rules."""
+        """Raise RefusedError if the user may not delete a device's rule state.
+
+        The deletion applies to the condition `asked.name`, or to all rules if that name is empty.
+        """
         permission = self._asker(asked)
         if not asked.name or asked.name.startswith(SHARED_PREFIX):
             if permission.defines != "all":
@@ -143,7 +146,10 @@ class DefinitionList:
         self._stored.conditions_version += 1
 
     def _begin(self, definition: Definition, state: ConditionState = "starting", reason: str = "") -> None:
-        """Store a new version (generation) of a condition, which discards the old one's state and results."""
+        """Store a new version of a condition.
+
+        The new `generation` discards the previous version's state and results.
+        """
         former = self.by_name.get(definition.name)
         restarted = former is not None and (former.restarted or former.state == "running")
         generation = self._stored.conditions_version + 1
@@ -184,7 +190,10 @@ def _is_same(one: Definition, other: Definition) -> bool:
 
 
 def _may_read(permission: Permission, source: Definition) -> bool:
-    """Return whether a user may consume a condition's results, which requires read access to all of its input."""
+    """Return whether a user may read a condition's results.
+
+    This requires read access to all of the condition's input.
+    """
     return permission.receives in (UNRESTRICTED, source.receives)
 
 

@@ -55,9 +55,10 @@ class Leavers:
         return True
 
     def moved(self, peer: Peer, number: int) -> None:
-        """Record that a client has migrated in response to the MoveClients request with this number.
+        """Record that a client has migrated to another connection point.
 
-        The deadline restarts, because a connection point migrates only a few clients at a time.
+        `number` identifies the MoveClients request. The deadline restarts, because a connection point migrates only a
+        few clients at a time.
         """
         record = self._shared.records[peer]
         if record.asked == number and not record.moved:
@@ -66,7 +67,10 @@ class Leavers:
                 self._deadline_ms = self._shared.now_ms + self._shared.settings.move_clients_ms
 
     def emptied(self, peer: Peer, number: int) -> None:
-        """Record that a connection point has no clients left after the MoveClients request with this number."""
+        """Record that all clients have migrated away from a connection point.
+
+        `number` identifies the MoveClients request.
+        """
         record = self._shared.records[peer]
         record.emptied = record.emptied or record.asked == number
 
@@ -76,7 +80,7 @@ class Leavers:
         self.stop_departed()
 
     def stay(self, wanted: Collection[Peer]) -> None:
-        """Cancel the client migration of connection points that were to be removed but are now `wanted` again."""
+        """Cancel the removal of these connection points, and let them accept clients again."""
         for peer in sorted(wanted):
             record = self._shared.records.get(peer)
             if record is not None and record.moving:

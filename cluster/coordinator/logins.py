@@ -45,7 +45,10 @@ class Logins:
                 self._shared.out.append(Send(peer, self._home(peer.slot, message)))
 
     def route(self, barrier: TakeoverBarrier) -> None:
-        """Send a barrier to the next running connection point with a session of the client, or back to its sender."""
+        """Forward an MQTT session takeover barrier to the next connection point.
+
+        The barrier visits each running connection point that has a session of the client, then returns to its sender.
+        """
         shared = self._shared
         slot = barrier.visited[0]
         for other in sorted(shared.sessions.slots_of(barrier.client_id).difference(barrier.visited)):

@@ -140,7 +140,10 @@ class Coordinator:
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
-        """The pids and start numbers of the coordinator and its standby process, set by the hosting actor."""
+        """The pids and restart counters of the coordinator and its standby process.
+
+        Set by the actor that hosts the coordinator.
+        """
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
 

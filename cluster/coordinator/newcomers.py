@@ -1,4 +1,7 @@
-"""Starts the broker processes that scaling adds. The others learn of them only after they have joined and loaded."""
+"""Starts the new broker processes when the cluster scales out.
+
+The existing processes learn of a new one only after it has joined and loaded.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ class Newcomers:
         self.deadline_ms: int | None = None
 
     def ready(self, newcomers: Sequence[Peer]) -> bool:
-        """Start any of these processes that are not running, and return whether all have installed the cluster view."""
+        """Start the new processes if necessary, and return whether all are ready.
+
+        A process is ready once it has installed the cluster view.
+        """
         shared = self._shared
         if not shared.leaving.isdisjoint(newcomers):
             return False  # the slot's previous process has not stopped yet
@@ -44,7 +50,10 @@ class Newcomers:
             self._roster.dismiss(peer)
 
     def overdue(self) -> list[Peer]:
-        """Return the new processes that missed the start deadline, and clear the deadline if it has passed."""
+        """Return the new processes that did not start in time.
+
+        A deadline that has passed is cleared, so they are reported only once.
+        """
         if self.deadline_ms is None or self._shared.now_ms <= self.deadline_ms:
             return []
         self.deadline_ms = None

@@ -34,7 +34,10 @@ class Operations:
         return self.present is not None and self.present.state == "running"
 
     def begin(self, wanted: Target, strategy: str, minimum: int) -> Operation:
-        """Start a scaling operation, superseding any running one. `minimum` is the fewest key groups it must move."""
+        """Start a scaling operation, superseding any running one.
+
+        `minimum` is the smallest number of key groups that must move between matchers to reach `wanted`.
+        """
         shared = self._shared
         stored = shared.stored
         stored.operation += 1
@@ -64,7 +67,7 @@ class Operations:
         self._of_step = self.present
 
     def account(self, transition: Transition, *, committed: bool) -> bool:
-        """Record a membership change as a step of its scaling operation, and return whether it belongs to one.
+        """Add a membership change to the history of its scaling operation. Return False if it belongs to none.
 
         Called when the view change commits, and again when it ends.
         """

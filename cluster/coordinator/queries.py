@@ -59,7 +59,10 @@ class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(slots=True)
 class Query:
-    """An operator query that awaits replies from the connection points in `waits`; `join` merges the replies."""
+    """An operator query that is waiting for replies from connection points.
+
+    `waits` holds those connection points, and `join` merges their replies.
+    """
 
     operator: Peer
     waits: set[Peer]

@@ -32,13 +32,16 @@ class SliceRecord:
     asked: int = 0
     """The number of the pending request to migrate this connection point's clients away, or 0 if there is none."""
     moved: bool = False
-    """Whether a migrated client is waiting for notifications still in flight to this connection point."""
+    """Whether a client that migrated away still waits for notifications that were routed to this connection point."""
     emptied: bool = False
     """Whether this connection point's last client has left since it was asked to migrate its clients."""
     left: bool = False
     """Whether this leaving process has delivered all its messages and can be stopped."""
     dead: bool = False
-    """Whether the process died while a restarted coordinator was resuming, and still needs a replacement."""
+    """Whether the process is dead and has yet to be replaced.
+
+    Set if the process dies while a restarted coordinator is waiting for the processes to rejoin.
+    """
     accepts_clients: bool = False
     users_sent: int = 0
     users_version: int = 0

@@ -56,7 +56,10 @@ class Recoveries:
         self._configured = sizes_of(config)
 
     def dead_incarnations(self) -> dict[Peer, int]:
-        """Return the incarnation (start number) of each dead process that the persisted recovery is replacing."""
+        """Return the dead processes that are being replaced, each with its incarnation number.
+
+        They come from the persisted state, so they survive a coordinator restart.
+        """
         return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.stored.replaced}
 
     def replace(self, dead: Sequence[Peer], reason: str) -> None:
@@ -83,9 +86,10 @@ class Recoveries:
         self.connect()
 
     def _fail_over(self, dead: Sequence[Peer], recovery: Recovery) -> None:
-        """Remove from the cluster view the dead matchers whose subscriptions a replica also holds; mark them leaving.
+        """Fail over from dead matchers to their replicas, where replicas exist.
 
-        The epoch stays unchanged until `connect` assigns a new one and sends the view to the slices.
+        Those dead matchers are removed from the cluster view and marked as leaving. The epoch stays unchanged until
+        `connect` assigns a new one and sends the view to the slices.
         """
         shared = self._shared
         view = shared.in_force
@@ -119,7 +123,7 @@ class Recoveries:
         record.join = None
 
     def connect(self) -> None:
-        """Send the cluster view that includes the replacements to all processes, once every member has joined."""
+        """Announce the new cluster membership once all replacement processes have joined."""
         shared = self._shared
         recovery, before = shared.recovery, shared.in_force
         assert recovery is not None, "nothing to recover from"

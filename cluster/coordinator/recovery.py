@@ -39,15 +39,24 @@ class Recovery:
 
     now_ms: int
     replaced: dict[Peer, int] = field(default_factory=dict)
-    """For each slot that needs a new process, the incarnation (start number) of the last one that died there."""
+    """The dead processes to replace, each with its incarnation number.
+
+    If several processes have died in one slot, the number is that of the last.
+    """
     writes: bool = False
-    """Whether exit points write matched publications to disk, and so must rescan those files to avoid duplicates."""
+    """Whether exit points write matched publications to disk.
+
+    If so, they must reread those files during the recovery to avoid writing duplicates.
+    """
     phase: RecoveryPhase = RecoveryPhase.STARTING
     view: View | None = None
     waiting: set[Peer] = field(default_factory=set)
     troubles: dict[Peer, str] = field(default_factory=dict)
     retries: dict[Peer, int] = field(default_factory=dict)
-    """When to retry each failed start, in ms; `troubles` holds the reason for the failure."""
+    """The time of the next attempt, in ms, for each process that failed to start.
+
+    `troubles` holds the reason for the failure.
+    """
     times: PhaseTimes = field(default_factory=PhaseTimes)
     started_ms: int = field(init=False)
     _waits: dict[Peer, int] = field(default_factory=dict)
@@ -56,7 +65,10 @@ class Recovery:
         self.started_ms = self.times.since_ms = self.now_ms
 
     def begin(self, now_ms: int) -> None:
-        """Set the start time of a recovery that began before the coordinator's first clock tick."""
+        """Set the recovery's start time.
+
+        Needed if the recovery began before the coordinator's first clock tick, when the time was still unknown.
+        """
         self.now_ms = self.started_ms = self.times.since_ms = now_ms
 
     def died(self, peers: Mapping[Peer, int]) -> None:

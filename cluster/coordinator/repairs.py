@@ -17,7 +17,10 @@ from cluster.coordinator.target import COPIES, TargetError
 
 
 class Repairs:
-    """Starts scaling operations until the matchers have the partitions and replicas they had before a failover."""
+    """Replaces the matchers that were lost in a failover.
+
+    It starts scaling operations until the numbers of partitions and replicas are as before.
+    """
 
     def __init__(self, shared: SharedState, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
@@ -27,7 +30,10 @@ class Repairs:
         self._next_try_ms = 0
 
     def advance(self) -> None:
-        """Start replacing the matchers lost in a failover, if that is due and no scaling or recovery is running."""
+        """Start a scaling operation to replace the matchers lost in a failover, if any.
+
+        Waits for the retry backoff, and for any running scaling or recovery.
+        """
         shared = self._shared
         if shared.stored.repair is None or shared.state is not State.SERVING:
             return

@@ -64,7 +64,10 @@ class Retirements:
             retirement.confirmed.clear()
 
     def advance(self, connection_points: list[Peer], now_ms: int) -> list[Send]:
-        """Finish the requests that all connection points have confirmed, and return the messages for the others."""
+        """Complete the requests that are fully confirmed, and return the messages to send for those still pending.
+
+        A request needs a confirmation from every connection point.
+        """
         out: list[Send] = []
         for number, one in list(self._pending.items()):
             missing = [peer for peer in connection_points if peer not in one.confirmed]

@@ -27,7 +27,10 @@ def _names_matchers(request: dict[str, Any]) -> bool:
 
 
 def _serving_only(target: Target, view: View) -> Target:
-    """Return the scaling target without the matchers that are still loading subscriptions and get no traffic yet."""
+    """Return the scaling target with only the matchers that already receive traffic.
+
+    Matchers that are still loading subscriptions are left out.
+    """
     grid = view.serving_matchers
     return Target(target.slots | {MATCHER: sorted(slot for slots in grid for slot in slots)}, grid)
 
@@ -94,7 +97,10 @@ class ScaleRequests:
         }
 
     def abort(self) -> dict[str, Any]:
-        """Abort the running scaling operation, or cancel the pending retry of replacing a failed matcher."""
+        """Abort the running scaling operation.
+
+        Also cancels the automatic replacement of matchers lost in a failover, even between two attempts.
+        """
         stored = self._shared.stored
         if stored.repair is not None and not self._operations.running:
             self._operations.begin(stored.target, stored.strategy, 0)  # records the cancellation in the history
@@ -140,7 +146,10 @@ class ScaleRequests:
         return wanted, strategy
 
     def _taken_slots(self) -> set[Peer]:
-        """Return the slots that new processes cannot use, because their current processes are about to stop."""
+        """Return the slots that are still occupied by processes about to stop.
+
+        New processes cannot use these slots.
+        """
         shared = self._shared
         view = shared.in_force if shared.transition is None else shared.transition.after
         return shared.records.keys() - {member.peer for member in view.members}

@@ -75,9 +75,10 @@ class SessionRegistry:
         return len(self._homes)
 
     def home(self, slot: int, query: FindHome, slots: Iterable[int]) -> int:
-        """Return the connection point that owns a client's durable session. If none does, the asking `slot` gets it.
+        """Return the connection point that owns a client's durable session.
 
-        Returns -1 if the home is unknown because one of `slots` has not listed its sessions yet.
+        A session without an owner is assigned to `slot`, the connection point that asks. Returns -1 if the home is
+        unknown because one of `slots` has not listed its sessions yet.
         """
         if not self.knows_all(slots):
             return self._homes.get(query.client_id, [-1])[-1]

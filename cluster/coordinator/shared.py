@@ -14,7 +14,10 @@ from cluster.view import View, view_of
 
 
 class SharedState:
-    """The coordinator's shared state: cluster view, processes, and a running view change or recovery (never both)."""
+    """The state that the coordinator's components share, such as the cluster view and the list of processes.
+
+    A view change (`transition`) and a `recovery` never run at the same time.
+    """
 
     def __init__(self, config: Config, stored: StoredState) -> None:
         self.settings = config.transitions

@@ -1,4 +1,7 @@
-"""Scales the cluster in steps, each one membership (view) change. A step is planned only when it starts."""
+"""Runs a scaling operation as a series of membership changes, called steps.
+
+Each step is one view change, and is planned only when it starts.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,10 @@ class Steps:
             self._begin(view)
 
     def _next_view(self, newcomers: Sequence[Peer], leavers: Sequence[Peer], owners: bytes) -> View | None:
-        """Return the next cluster view, or None while clients must first migrate from leaving connection points."""
+        """Return the cluster view for the next scaling step, or None if the step must wait.
+
+        A step waits for clients to migrate away from the connection points that are being removed.
+        """
         shared = self._shared
         before = shared.in_force
         full = self._leavers.full(leavers)
@@ -128,7 +134,10 @@ class Steps:
         self._ended(transition, transition.answered(peer, message))
 
     def left(self, peer: Peer) -> None:
-        """Stop waiting for a process that has left. A view change resumed after a crash may still include one."""
+        """Stop waiting for replies from a process that has left the cluster.
+
+        A view change that is resumed after a coordinator crash may still include such a process.
+        """
         transition = self._shared.transition
         if transition is not None:
             transition.now_ms = self._shared.now_ms
@@ -165,7 +174,10 @@ class Steps:
         )
 
     def _over(self, transition: Transition) -> None:
-        """End the cluster view change, and start the next: at once, or on the next clock tick to let queues drain."""
+        """Finish the cluster view change, and go on to the next scaling step.
+
+        After a slow step, the next one waits for a clock tick to let the queues drain.
+        """
         shared = self._shared
         shared.transition = None
         committed = transition.phase is TransitionPhase.COMMITTED
@@ -181,7 +193,10 @@ class Steps:
             self.advance()
 
     def _enter(self, transition: Transition, *, committed: bool) -> None:
-        """Record a view change in the history and metrics, unless it only repeats a commit after a crash."""
+        """Record a cluster view change in the history and metrics.
+
+        A change that only repeats a commit after a coordinator crash is not recorded.
+        """
         if transition.before is transition.after:
             return
         self._operations.account(transition, committed=committed)

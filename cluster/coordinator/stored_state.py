@@ -29,16 +29,25 @@ class StoredState(msgspec.Struct, array_like=True):
     configured: dict[str, int] = {}
     """The layer sizes in the configuration at the last cluster start."""
     asked: int = 0
-    """The number of the latest request that a connection point migrate its clients away."""
+    """The id of the latest request to migrate clients away from a connection point."""
     client_addresses: dict[int, str] = {}
-    """Each connection point's `host:port[ mqtt_host:port]`, reused by its replacement. Cleared on a cold start."""
+    """Each connection point's client addresses, so that its replacement can listen on the same ports.
+
+    The format is `host:port[ mqtt_host:port]`. Cleared on a cold start.
+    """
     users: Users | None = Users(0, b"")
-    """The user list. Version 0 disables authentication. None refuses clients until `kittiwake up` supplies a list."""
+    """The user list, or None if it is not known yet.
+
+    Version 0 disables authentication. With None, clients are refused until `kittiwake up` supplies a list.
+    """
     users_version: int = 0
     conditions: dict[str, Definition] = {}
     conditions_version: int = 0
     grid: Grid = []
-    """The matcher slots that each replica set (copy) should have after scaling; empty if there is only one set."""
+    """The target layout of the matchers: a list of slots for each replica set.
+
+    Empty if there is only one replica set.
+    """
     repair: tuple[int, int] | None = None
     """The numbers of matcher partitions and replicas to restore after a failover; None if none are missing."""
 
@@ -71,7 +80,7 @@ class Operation(msgspec.Struct):
     wanted: Slots
     strategy: str
     groups_minimum: int
-    """The fewest key groups (hash buckets of subscriptions) that this operation must move between matchers."""
+    """The minimum number of subscription hash buckets that this operation has to move between matchers."""
     started_ms: int
     state: str = "running"
     """`running`, `done`, `aborted` (committed steps remain), or `merged` into a later operation."""

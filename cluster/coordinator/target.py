@@ -158,7 +158,10 @@ def next_view(
 
 
 def _spread(before: Column, after: Column) -> list[int]:
-    """Return the key groups to move, interleaved so that each scaling step spreads its work over the matchers."""
+    """Return the subscription hash buckets that change matcher, in the order in which to move them.
+
+    The order interleaves the matchers, so that each scaling step spreads its work over them.
+    """
     differs = before != after
     groups = np.flatnonzero(differs.any(axis=0))
     copies = differs.argmax(axis=0)[groups]

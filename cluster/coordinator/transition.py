@@ -159,7 +159,10 @@ class Transition:
         return ended
 
     def failed(self, peer: Peer, message: Failed) -> str | None:
-        """Turn a process's failure report into a reason to abort; None if it is for another view change or too late."""
+        """Return the reason to abort the view change after a process reports a failure, or None to ignore the report.
+
+        A report is ignored if it is for another view change, or if this one is already committed or aborting.
+        """
         if message.epoch != self.epoch or self.decided or self.phase is TransitionPhase.ABORTING:
             return None
         return f"{peer}: {message.reason}"

@@ -16,7 +16,10 @@ from cluster.coordinator.steps import Steps
 from cluster.messages import Peer
 
 STALL_MS = 250
-"""A longer gap between the 50 ms clock ticks means that the coordinator stalled, not that heartbeats were missed."""
+"""The gap between clock ticks above which the coordinator assumes that it was stalled itself.
+
+Ticks are normally 50 ms apart. A stall does not count as missed heartbeats.
+"""
 
 
 class SliceWatcher:
@@ -85,7 +88,10 @@ class SliceWatcher:
         self._newcomers.extend_deadline()
 
     def not_started(self, peer: Peer, reason: str) -> None:
-        """Handle a process that failed before joining: retry during a recovery, otherwise abort the scaling."""
+        """Handle a process that failed to start.
+
+        A replacement for a dead process is retried. Otherwise the scaling operation is aborted.
+        """
         shared = self._shared
         if shared.recovery is not None and peer in shared.recovery.replaced:
             shared.recovery.failed(peer, reason)

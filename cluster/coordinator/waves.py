@@ -1,4 +1,6 @@
-"""Adapts to the load how many key groups (hash buckets of subscriptions) move in one scaling step, called a wave.
+"""Adapts the size of scaling steps to the cluster's load.
+
+A step is called a wave. Its size is the number of key groups (hash buckets of subscriptions) that it moves.
 
 View change markers queue behind data, so a slow switch indicates long queues. The next wave is then halved, and delayed
 by one Tick to let the queues drain. After a fast switch, the next wave starts immediately at twice the size, up to the
@@ -31,7 +33,10 @@ class Waves:
         self._groups = self._shared.settings.wave_groups
 
     def over(self, transition: Transition) -> None:
-        """Adjust the size and delay of the next scaling step to how long this one took to switch traffic over."""
+        """Adjust the size and delay of the next scaling step after a step has ended.
+
+        Both depend on how long the step took to switch traffic to the new view.
+        """
         settings = self._shared.settings
         switch_ms = transition.times.spent_ms.get(TransitionPhase.SWITCHING.value, 0)
         self.pause = switch_ms > settings.slow_switch_ms
@@ -41,7 +46,10 @@ class Waves:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
     def groups(self, strategy: str, owners: bytes) -> int:
-        """Return the most key groups that the next scaling step may move. `owners` is their final assignment."""
+        """Return how many subscription hash buckets the next scaling step may move.
+
+        `owners` is the assignment of key groups to matchers at the end of the scaling operation.
+        """
         if strategy != "waves":
             return KEY_GROUPS
         view = self._shared.in_force
