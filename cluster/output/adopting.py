@@ -24,7 +24,10 @@ from cluster.output.write_ahead import file_named
 
 RUNNING = f"{FOLDER}/running"
 JOIN_S = 60.0
-"""How long a starting exit point waits while another process converts leftover write-ahead files to Parquet."""
+"""How long a starting exit point waits for the output log's lock.
+
+Another process may hold the lock while it converts leftover write-ahead files to Parquet.
+"""
 POLL_S = 0.05
 
 
@@ -56,7 +59,7 @@ class Adopted(NamedTuple):
     failed: dict[int, str]
     """By exit point number (slot), the error that prevented converting its write-ahead files to Parquet."""
     running: bool = False
-    """Whether no write-ahead files were converted to Parquet because a running cluster is using the log."""
+    """Whether the conversion was skipped because a running cluster is using the log."""
 
 
 def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Adopted:

@@ -26,7 +26,10 @@ from cluster.output.segments import STEP_ROWS, MemoryTaken
 BATCH_BYTES = 32 << 20
 """Target memory size of a decoded batch. A batch may be twice as large if row sizes vary."""
 UNCOUNTED_ROWS = 1024
-"""Rows decoded at once from a segment whose decoded size is unknown: 64 MiB if each row has a 64 KiB string."""
+"""The number of rows to decode at once if a segment's decoded size is unknown.
+
+They take 64 MiB if each row has a 64 KiB string.
+"""
 TABLE_BYTES = 1 << 30
 """Larger tables stay chunked, because one Arrow chunk holds at most 2 GiB of text."""
 

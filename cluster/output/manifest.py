@@ -59,7 +59,10 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """An inclusive range of offsets lost to a corrupt write-ahead file, which is kept under the path `file`."""
+    """A range of offsets that were lost because a write-ahead file is corrupt.
+
+    The range includes `last`. The corrupt file is kept at the path `file`.
+    """
 
     first: int
     last: int
@@ -106,7 +109,10 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
 
 
 class _Versioned(msgspec.Struct):
-    """Only the format version from a manifest's first line, which can be read even if the format is too new."""
+    """The format version in a manifest's first line.
+
+    It is decoded on its own, so that it can be read even if the format is too new.
+    """
 
     format: int = 1
 
@@ -203,7 +209,9 @@ class Manifest:
 
 
 def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
-    """Apply the manifest lines in `data`, read from file position `start`. Return the size of a torn last line.
+    """Apply the lines in `data` to the manifest, and return the size of any incomplete last line.
+
+    `start` is the position of `data` in the file.
 
     Raises:
         OutputError: A line fails its checksum because it is corrupt, or because lines are missing or reordered.

@@ -37,7 +37,10 @@ class Row(NamedTuple):
 
 
 class _Maps:
-    """A builder for a map or list column: each row's start index, the keys or elements, and the map's values."""
+    """A builder for an Arrow map or list column.
+
+    `begins` holds each row's start index, `names` the map keys or list elements, and `values` the map values.
+    """
 
     __slots__ = ("begins", "names", "values")
 

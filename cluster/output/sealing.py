@@ -20,11 +20,18 @@ from cluster.wire.content import CONTENT, take_content
 YIELD_US = 1000
 ROW_US = 10
 SUBSCRIPTIONS_PER_US = 20
-"""Conversion to Arrow releases the GIL every YIELD_US microseconds. The other two constants estimate that time."""
+"""The estimated number of subscription ids that are converted to Arrow per microsecond.
+
+The conversion releases the GIL every YIELD_US microseconds. It estimates the elapsed time from this rate and from
+ROW_US, the time per row.
+"""
 PIECE_ROWS = 500
 PIECE_SUBSCRIPTIONS = 1 << 17
 PIECE_BYTES = 4 << 20
-"""Limits on the rows converted in one call, so that the conversion holds the GIL for only 1 to 2 ms."""
+"""The maximum size of the rows converted to Arrow in one call.
+
+With PIECE_ROWS and PIECE_SUBSCRIPTIONS, it ensures that a call holds the GIL for only 1 to 2 ms.
+"""
 
 _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 

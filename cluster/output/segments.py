@@ -107,7 +107,7 @@ class MemoryTaken:
 
 
 class _Passing:
-    """Iterates over tables for the encoder, while collecting the segment's statistics for the manifest."""
+    """An iterator over tables that collects a segment's statistics while the segment is written."""
 
     def __init__(self, tables: Iterable[pa.Table]) -> None:
         self._tables = tables

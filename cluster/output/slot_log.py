@@ -37,7 +37,9 @@ class SlotLog:
     """The exclusive writer of one exit point's Parquet segments and of the manifest that lists them."""
 
     def __init__(self, disk: Disk, slot: int, claim: Claim, *, locks: Disk | None = None) -> None:
-        """Take over an exit point's log from its previous writer. `locks` holds the lock file, by default `disk`.
+        """Take over an exit point's log from its previous writer.
+
+        `locks` is the disk that holds the lock file, by default `disk`.
 
         Raises:
             FencedError: A newer incarnation of the same cluster run already owns the log.

@@ -45,10 +45,16 @@ from cluster.output.write_ahead import (
 )
 
 REWRITE_BYTES = 1 << 20
-"""Files of client ids or of sequence numbers are rewritten once they exceed this plus four times their live data."""
+"""The size threshold for compacting the files that store client ids and publishers' sequence numbers.
+
+A file is rewritten once it exceeds this size plus four times its live data.
+"""
 
 CHUNK_BYTES = 64 << 20
-"""Maximum estimated size of the rows converted to Parquet at once: four write-ahead files of the default size."""
+"""Maximum estimated size of the rows converted to Parquet at once.
+
+It equals four write-ahead files of the default size.
+"""
 
 
 def is_disk_full(error: OSError) -> bool:
@@ -143,7 +149,10 @@ class SlotWriter:
             return self._appended
 
     def name_clients(self, names: list[tuple[int, str]], ended: list[int]) -> None:
-        """Record new clients' ids by client number, and which clients ended. A full disk leaves them in memory only."""
+        """Record the ids of new clients, and which clients have ended.
+
+        `names` holds (client number, client id) pairs. If the disk is full, the changes are kept in memory only.
+        """
         with self._mutex:
             self._names.update(names)
             self._ended[-1] += ended
@@ -190,7 +199,9 @@ class SlotWriter:
         return appended
 
     def rotate(self) -> bool:
-        """Start a new write-ahead file if the current one has rows. Return whether any awaits conversion to Parquet.
+        """Start a new write-ahead file, unless the current one is empty.
+
+        Returns whether any closed file is waiting for conversion to Parquet.
 
         Raises:
             OSError: The new file could not be created. If the disk is full, the current file stays in use.
@@ -342,7 +353,10 @@ class SlotWriter:
             self._local.remove(path)
 
     def _begin(self, kind: str, first: bytes) -> tuple[File, str]:
-        """Atomically create a file of client ids or of publishers' sequence numbers, with the record `first` in it."""
+        """Atomically create a metadata file with one initial record, and open it for appending.
+
+        `kind` selects a file of client ids or of publishers' sequence numbers.
+        """
         self._number += 1
         name = file_name(kind, self.log.term, self._number)
         write_whole(self._local, self._folder, name, first)

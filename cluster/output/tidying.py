@@ -28,7 +28,10 @@ from cluster.output.slot_log import SlotLog
 MERGE_COUNT = 16
 """Once there are this many small segments, they are merged, even if the result is still small."""
 UNCOUNTED_ROWS = 16_384
-"""The decoded size of segments with fewer rows is not measured: even at 64 KiB per row it is at most 1 GiB."""
+"""The row count below which a segment's decoded size is not measured.
+
+Even at 64 KiB per row, such a segment takes at most 1 GiB.
+"""
 SPLIT_AT = 4
 """A segment is split if its decoded size exceeds this multiple of `TidySettings.memory_bytes`."""
 
@@ -70,10 +73,10 @@ class Tidying:
         """The reason why each skipped segment could not be merged, by path."""
 
     def step(self, now_s: float, *, everything: bool = False) -> bool:
-        """Perform one due merge or expiry at Unix time `now_s`, and return whether there was one.
+        """Run one compaction or retention task, and return False if none was due.
 
-        With `everything`, any two adjacent small segments are merged. Read errors are recorded in `left`; write errors
-        raise OSError or FencedError.
+        `now_s` is the Unix time. With `everything`, any two adjacent small segments are merged. Read errors are
+        recorded in `left`; write errors raise OSError or FencedError.
         """
         self._unlink(now_s)
         if not self._swept:
@@ -94,7 +97,10 @@ class Tidying:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
 
     def _sweep(self, now_s: float) -> None:
-        """Schedule the deletion of segment files that an earlier writer left behind and the manifest does not list."""
+        """Schedule the deletion of orphaned segment files.
+
+        These are files that an earlier writer left behind and that the manifest does not list.
+        """
         known = self._log.manifest.segments
         mine = f"{self._log.slot:05d}-"
         for folder in self._log.disk.names(""):

@@ -67,7 +67,10 @@ class Marks(msgspec.Struct, frozen=True, array_like=True, tag="marks"):
     marks: list[tuple[str, int, int]]
     """(publisher, instance, last written sequence number)."""
     unmatched: list[tuple[str, int, list[tuple[int, int]]]] = []
-    """Per publisher, ranges of sequence numbers that matched nothing. If resent, they are not dropped as duplicates."""
+    """For each publisher, the ranges of sequence numbers that matched no subscription.
+
+    If these publications are resent, they are not dropped as duplicates.
+    """
 
 
 Record = FileHead | Rows | Names | Marks
@@ -167,7 +170,10 @@ class WalFile:
     """The offset after the last valid row."""
     rows: list[Rows] = field(default_factory=list)
     discarded: int = 0
-    """Number of rows discarded because they came from a superseded writer or follow a torn write."""
+    """The number of rows discarded during recovery.
+
+    They either came from a superseded writer or follow a torn write.
+    """
     damaged: list[tuple[int, int]] = field(default_factory=list)
     torn: int = 0
     """Number of bytes discarded at the end of the file."""
@@ -204,9 +210,10 @@ def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
 
 
 def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
-    """Discard the files after a torn write. Files are synced in order, so their rows were never acknowledged.
+    """Discard the write-ahead files that follow a torn write.
 
-    If a later file was synced, the gap is corruption instead, and the later rows are kept.
+    Files are synced in order, so the rows in those files were never acknowledged. If a later file was synced, the gap
+    is corruption instead, and the later rows are kept.
     """
     end: int | None = None
     for at, file in enumerate(files):
