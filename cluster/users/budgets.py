@@ -10,13 +10,22 @@ from cluster.users.document import Limits
 BURST_MS: Final = 1000
 """A user can save up unused publish rate for at most this long."""
 REFUSED_COUNTS: Final = 100
-"""A refused publication costs this many tokens, capped at one second's worth."""
+"""The number of rate limit tokens that a refused publication costs.
+
+The cost is capped at the tokens of one second.
+"""
 RATE: Final = 10_000
-"""The rate limit (tokens per second) for users who have none. Only their refused publications count against it."""
+"""The token rate per second that throttles refused publications of users without a rate limit.
+
+Their accepted publications do not count against it.
+"""
 
 FAILURES: Final = 10
 FAILURES_MS: Final = 60_000
-"""The period in which each (user, address) pair is allowed FAILURES failed logins."""
+"""The time window of the failed-login limit.
+
+Each (user, address) pair is allowed FAILURES failed logins in this time.
+"""
 FAILING_MAX: Final = 100_000
 """Maximum (user, address) pairs whose failed logins are tracked, at about 300 bytes each. The oldest go first."""
 
@@ -55,7 +64,10 @@ class PublishingBudget:
     """One user's publish rate limits, shared by all of that user's connected clients."""
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
-        """Create the token buckets for a role's limits. Refused publications are throttled even if it sets none."""
+        """Create the token buckets for a role's limits.
+
+        Refused publications are throttled even if the role has no rate limit.
+        """
         self.clients = 0
         self.rates = limits.rates
         self._counts = limits.publications_per_s is not None

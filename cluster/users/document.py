@@ -43,7 +43,9 @@ Section = TypeVar("Section", Tokens, Hook)
 
 
 class Limits(Settings, frozen=True, omit_defaults=True):
-    """Limits for each user of the role, per connection point. With null, only the cluster's configured limits apply.
+    """Resource limits for each user of a role, per connection point.
+
+    If a limit is null, only the cluster's configured limits apply.
 
     publications_per_s: Maximum publications per second. Faster publishers are throttled.
     bytes_per_s: Maximum published bytes per second. Faster publishers are throttled.
@@ -138,7 +140,9 @@ class User(Settings, frozen=True, omit_defaults=True):
 
 
 class Certificates(Settings, frozen=True, omit_defaults=True):
-    """Admits clients with a valid certificate whose name is not in the users file. The name becomes the user name.
+    """Lets clients that are not in the users file log in with a valid certificate.
+
+    The name in the certificate becomes the user name.
 
     role: The role of those clients.
     listeners: The only listeners that admit those clients, named as in `users.NAME.listeners`. An empty list allows

@@ -51,7 +51,10 @@ REMEMBERED_MAX: Final = 10_000
 PERMISSIONS_MAX: Final = 100_000
 """Maximum cached permissions. The oldest are evicted first."""
 CLIENT_NAME_BYTES: Final = 63
-"""MQTT client ids of up to this length are never shortened, however long the user name is."""
+"""The length up to which an MQTT client id is never shortened.
+
+Longer ids may be shortened to make room for the user name prefix.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +81,10 @@ class LoggedIn(NamedTuple):
     ends_ms: int | None = None
     """When the login expires, in Unix milliseconds, or None for never."""
     guest: GuestLogin | None = None
-    """The role granted by a token, the external user directory or the `certificates` section, otherwise None."""
+    """The role of a user who is not listed in the users file, otherwise None.
+
+    It is granted by a token, the external user directory or the `certificates` section.
+    """
     is_anonymous: bool = False
 
 
@@ -112,7 +118,7 @@ class PasswordCheck:
 
 @dataclass(frozen=True, slots=True)
 class KnownResult:
-    """Stands in for a password check whose result is known from an identical check."""
+    """A password check that returns the known result of an identical check."""
 
     result: object
 
@@ -193,7 +199,10 @@ class Gate:
         }
 
     def still_admits(self, user: str, listener: str, *, is_anonymous: bool) -> bool:
-        """Return whether the user's `listeners` and `anonymous` settings still allow a connection that is open."""
+        """Return whether an open connection is still allowed after the users file has changed.
+
+        Checks the user's `listeners` and `anonymous` settings.
+        """
         entry = self._document.users.get(user)
         return entry is None or (entry.may_use(listener) and (bool(entry.anonymous) or not is_anonymous))
 
@@ -237,7 +246,10 @@ class Gate:
         return "" if entry is None or entry.disabled else entry.role
 
     def is_known(self, user: str) -> bool:
-        """Return whether the user exists, even if disabled. If guests can log in, any name may exist."""
+        """Return whether a user with this name may exist.
+
+        Disabled users count. Any name may exist if users who are not in the users file can log in.
+        """
         return self.is_open or user in self._document.users or self._document.has_guests
 
     @property
@@ -355,9 +367,10 @@ class Gate:
         return self._admitted(name, request, guest=self._guest_login(section.role, "certificates"))
 
     def _by_token(self, request: LoginRequest, now_ms: int) -> LoggedIn | LoginRefused:
-        """Authenticate by token. The supplied user name is ignored, because MQTT 3.1.1 forces clients to send one.
+        """Authenticate a login by its token.
 
-        Failures are not rate-limited: signatures cannot be guessed, and nameless clients would lock each other out.
+        The supplied user name is ignored, because MQTT 3.1.1 forces clients to send one. Failures are not rate-limited:
+        signatures cannot be guessed, and nameless clients would lock each other out.
         """
         if self._tokens is None:
             return _wrong(self._tokens_failure)
@@ -455,7 +468,10 @@ def _other_listener(request: LoginRequest) -> str:
 
 
 def _may_be_empty(user: User, now_ms: int) -> bool:
-    """Return whether one of the user's passwords was stored without a minimum length."""
+    """Return whether the user might have an empty password.
+
+    That is possible if one of the passwords was stored without a minimum length.
+    """
     return any(secret.is_weak or secret.iterations is not None for secret in _secrets(user, now_ms))
 
 
@@ -478,7 +494,10 @@ def _token_validator(document: UsersDocument) -> tuple[TokenValidator | None, st
 
 
 def _terms_digest(document: UsersDocument, source: str) -> bytes:
-    """Hash the users file's section named `source`, to detect changes that must end the logins it granted."""
+    """Return a hash of one authentication section of the users file.
+
+    `source` names the section. A changed hash ends the logins that the section granted.
+    """
     terms: object = getattr(document, source)
     if source == "tokens":
         terms = document.tokens and msgspec.structs.replace(document.tokens, keys="", roles={})

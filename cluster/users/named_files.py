@@ -22,7 +22,10 @@ class NamedFiles:
     last_good: dict[str, str] = field(default_factory=dict)
     """Each file's last usable contents, by token issuer or directory URL. Loading the files updates it."""
     is_strict: bool = True
-    """Whether a damaged file without a fallback is an error. Otherwise it only disables its login method."""
+    """Whether to raise an error for a damaged file that has no last good copy.
+
+    If False, only the login method that needs the file is disabled.
+    """
     paths: list[str] = field(default_factory=list)
     """All referenced paths, including missing ones."""
     damage: list[str] = field(default_factory=list)

@@ -30,7 +30,10 @@ def is_topic_level(text: str) -> bool:
 
 
 def prefix_of(user: str) -> str:
-    """Return the first segment of the user's client ids, private keys and condition names."""
+    """Return the user name, escaped for use as a prefix.
+
+    It is the first segment of the user's client ids, private keys and condition names.
+    """
     return user.replace("%", "%25").replace("/", "%2F")
 
 

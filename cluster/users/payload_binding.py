@@ -1,4 +1,4 @@
-"""Finds and overwrites attribute values in an MQTT payload, to enforce the values that the publisher's role fixes.
+"""Finds and overwrites values in MQTT payloads, to enforce the attribute values that a publisher's role requires.
 
 Subscribers read the payload, but permissions see only the attributes extracted from it. The two can differ if a name
 occurs twice, in a batch of readings, outside a payload rule's `root`, or beyond the publication limits, or if the
@@ -30,7 +30,10 @@ from cluster.payloads.text import PADDING, repaired_json, to_text
 Root = tuple[str, ...]
 """The path of keys to the part of a payload that contains the readings."""
 Stated = dict[str, list[Any]]
-"""Every value that a payload has for each name. Objects and lists are returned as they were decoded."""
+"""All values found in a payload, by attribute name.
+
+Objects and lists are kept as they were decoded.
+"""
 
 _Members = dict[str, msgspec.Raw]
 
@@ -45,7 +48,9 @@ _encode = msgspec.json.encode
 
 
 def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str], formats: Collection[str]) -> Stated:
-    """Return every value of these names, in each stateless format that the payload may have.
+    """Return all values that a subscriber could read from the payload for these attribute names.
+
+    Every format that the payload may have is tried, except formats that need state, such as Sparkplug B.
 
     Args:
         formats: The formats that the payload's rules declare. The others are detected.
@@ -69,7 +74,10 @@ def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str
 
 
 def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Collection[str]) -> None:
-    """Add every value that a decoded payload has for these names. Raises NotPermittedError if some are ambiguous."""
+    """Add a decoded payload's values for these attribute names to `stated`.
+
+    Raises NotPermittedError if some values are ambiguous.
+    """
     if type(document) is Batch:
         for one in document.readings:
             add_stated(stated, (*one.values, *one.source, *[("time", one.time_s)] * bool(one.time_s)), roots, names)
@@ -86,7 +94,10 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
 
 
 def _json_documents(text: str, names: Collection[str]) -> tuple[list[Any], bool]:
-    """Return the JSON object or list with which a text starts, if any, and whether the text has nothing else."""
+    """Leniently parse the JSON object or array at the start of a text.
+
+    Returns a list of zero or one documents, and whether the text contains nothing else.
+    """
     if not text.startswith(("{", "[")):
         return [], False
     documents, rest = _parsed(text)
@@ -101,7 +112,10 @@ def _json_documents(text: str, names: Collection[str]) -> tuple[list[Any], bool]
 
 
 def _parsed(text: str) -> tuple[list[Any], str]:
-    """Parse the JSON value with which a text starts. Return a list with that value, if any, and the remaining text."""
+    """Parse the JSON value at the start of a text, and return `([value], remaining text)`.
+
+    Returns `([], text)` if parsing fails.
+    """
     try:
         document, end = _parse_leniently(text)
     except (ValueError, RecursionError):
@@ -133,14 +147,20 @@ def _text_documents(payload: bytes, format_name: str, names: Collection[str]) ->
 
 
 def _members_of(node: Any) -> Collection[tuple[Any, Any]]:
-    """Return the names and values of an object, which is a tuple of pairs or a dict; none for any other node."""
+    """Return the (name, value) pairs of a decoded object, or nothing if the node is not an object.
+
+    An object is either a tuple of pairs or a dict.
+    """
     if type(node) is dict:
         return [(key_name(key), value) for key, value in node.items()]
     return node if type(node) is tuple else ()
 
 
 def _last_members(node: Any) -> Any:
-    """Convert a list element to a dict. Raises NotPermittedError if parsers would disagree on its name or value."""
+    """Convert a JSON object from pairs to a dict, in which the last duplicate key wins.
+
+    Raises NotPermittedError if the object is a named value with a duplicate key, because parsers would disagree on it.
+    """
     if type(node) is not tuple:
         return node
     members = dict(node)
@@ -155,7 +175,10 @@ def _is_record(node: Any) -> bool:
 
 
 def _nodes_on_paths(node: Any, roots: Collection[Root]) -> Iterator[Any]:
-    """Yield the objects and lists from the top level down to each root. A list there is a batch of such objects."""
+    """Yield every object and list on the paths from the top of a payload to `roots`.
+
+    A list on such a path is treated as a batch, so its elements are searched too.
+    """
     yield node
     if type(node) is list:
         for element in node:

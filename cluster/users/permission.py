@@ -128,8 +128,9 @@ class Permission:
         return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)
 
     def result_grant(self) -> tuple[str, bytes] | None:
-        """Return None if the user may receive everything, otherwise the id of the user's receive filter and an encoded
-        filter for the rule results that the user may see.
+        """Return which rule results the user may receive, or None if there is no restriction.
+
+        The result is the id of the user's receive filter, and an encoded filter for the permitted results.
         """
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
@@ -180,7 +181,7 @@ class Permission:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return a warning for each role that may see only some readings, but all results of a named rule."""
+    """Return warnings about roles that can see rule results computed from readings that they may not see."""
     warnings = []
     for name, role in roles.items():
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
@@ -200,7 +201,10 @@ def _shortened(text: str) -> str:
 
 
 def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm, str]:
-    """Return a role's filter for one user: parsed (None if it never matches), as an OR of ANDs, and as text."""
+    """Fill in the placeholders of a role's filter for one user, and return (tree, normal form, text).
+
+    The tree is None if the filter can never match.
+    """
     template = tree_of(text)
     if template is None:
         return None, _NOWHERE, NONE

@@ -1,4 +1,6 @@
-"""Enforce a role's fixed attributes (`set`) and `publish` filter on every part of a publication that subscribers see.
+"""Enforce a role's `publish` filter and forced attribute values (`set`) on publications.
+
+They apply to every part of a publication that subscribers see:
 
     attributes        `set` overwrites the client's values, then the filter is evaluated. The map is re-encoded, so
                       that a duplicate key cannot preserve an overwritten value.
@@ -41,7 +43,10 @@ from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 READINGS_MAX: Final = 256
-"""Maximum value combinations checked against the role's filter when a message has several values per attribute."""
+"""Maximum number of value combinations that are checked against a role's publish filter.
+
+Combinations arise when a message has several values for an attribute.
+"""
 
 _TOPIC: Final = "topic"
 _SCALARS: Final = (bool, int, float, str, type(None))
@@ -57,7 +62,10 @@ class PublishingRights:
     __slots__ = ("_form", "_packed", "_set", "_tested", "_text", "_topic", "_topic_form", "_user", "_written")
 
     def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any]) -> None:
-        """`form` and `text` are the role's publish filter, and `values` the attributes it forces on publications."""
+        """Prepare the checks for one user.
+
+        `form` and `text` are the role's publish filter, and `values` the attributes that it forces on publications.
+        """
         self._user = user
         self._form = form
         self._text = text
@@ -97,7 +105,10 @@ class PublishingRights:
             raise NotPermittedError(f"permission: this user publishes only {self._text}")
 
     def _bound(self, content: Content, values: dict[str, Any], payloads: PayloadReader) -> dict[str, Any]:
-        """Apply the role to an MQTT message that has the attributes `values`. Return the publication's attributes."""
+        """Enforce the publisher's role on an MQTT message, and return the resulting attributes.
+
+        `values` holds the message's original attributes.
+        """
         topic = str(values.get(_TOPIC, ""))
         meaning = payloads.meaning(topic)
         topics = (
@@ -126,7 +137,10 @@ class PublishingRights:
         return carried | values
 
     def _read_again(self, topic: str, content: Content, payloads: PayloadReader) -> dict[str, Any]:
-        """Return the attributes of a rewritten message, so that none is derived from a value that `set` replaced."""
+        """Extract a message's attributes again after its payload was rewritten.
+
+        The earlier attributes may be derived from values that the role's `set` has since replaced.
+        """
         values = payloads.attributes_again(topic, content.payload, content.content_type, self._user, self._set)
         return values if encoded_bytes(values) <= payloads.space_bytes(topic, content.payload) else {_TOPIC: topic}
 
@@ -173,7 +187,10 @@ class PublishingRights:
         return mapped
 
     def _sparkplug(self, topic: str, payload: bytes, payloads: PayloadReader) -> Any:
-        """Decode a Sparkplug B payload, or return None for text. Raises NotPermittedError if metrics stay unknown."""
+        """Decode a Sparkplug B payload, or return None if the payload is text.
+
+        Raises NotPermittedError if the payload is undecodable or has undeclared aliases, because it cannot be checked.
+        """
         try:
             batch = payloads.sparkplug.decode(topic, payload, self._user)
         except UndecodableError as error:
@@ -185,7 +202,7 @@ class PublishingRights:
         return batch
 
     def _contradicted(self, stated: Stated, same: Callable[[Any, Any], bool]) -> list[str]:
-        """Return the names that the role sets and for which the message has another value."""
+        """Return the names of the attributes whose value in the message differs from the one that the role requires."""
         written = self._written.items()
         return [name for name, value in written if not all(same(value, one) for one in stated.get(name, ()))]
 
@@ -199,7 +216,10 @@ class PublishingRights:
         return msgspec.structs.replace(content, payload=payload, user_property=properties)
 
     def _check_readings(self, values: dict[str, Any], stated: Stated, content: Content) -> None:
-        """If a message has several values for an attribute, refuse it unless the role allows every combination."""
+        """Check the role's publish filter against every combination of a message's values.
+
+        This matters if a message has several values for one attribute. It is refused unless all combinations match.
+        """
         choices: dict[str, list[Any]] = {}
         for name in self._tested:
             own = [values[name]] if name in values else []

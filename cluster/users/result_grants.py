@@ -1,4 +1,6 @@
-"""Decide which results of conditions (named rules that the cluster runs) a role's `receive` filter lets a user see.
+"""Decide which results of named rules a user may receive.
+
+Named rules that the cluster runs are called conditions. The decision follows from the role's `receive` filter.
 
 A result derives from many readings, so matching the filter is not enough: a city-wide mean may carry the district of
 its last reading. A conjunction of the filter grants a matching result in two cases:
@@ -47,7 +49,10 @@ from cluster.wire.results import (
 )
 
 NOTICES: Final = all_of((member_of("what", STATE_NOTICES), kind_test(SCOPE_ATTRIBUTE, "string")))
-"""A filter for the notices that a condition has restarted or ended, which lack the attributes that roles test."""
+"""A filter that matches the notices that a named rule has restarted or ended.
+
+These notices lack the attributes that roles test.
+"""
 NAMED_MAX: Final = 3
 """Maximum number of conditions explained in one warning."""
 
@@ -65,7 +70,10 @@ class ResultGrants:
         self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
         self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
         form: list[Conjunction] = []
-        """A filter for exactly the results that the user may see. It is not normalised, so it cannot be indexed."""
+        """A filter that matches exactly the rule results that the user may see.
+
+        It is not normalised, so it cannot be indexed.
+        """
         for atoms in self._by_name:
             form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _FACTS), _IS_NOTICE)]
         for atoms in self._by_key:
@@ -82,7 +90,7 @@ class ResultGrants:
         )
 
     def warning(self, form: NormalForm, definitions: Mapping[str, Definition]) -> str:
-        """Explain why a subscription will not get the results of named rules (conditions) it asks for, or return "".
+        """Return a warning if a subscription asks for rule results that the user may not receive, otherwise "".
 
         The warning names only conditions that the subscription's normal form `form` names itself.
         """
@@ -114,7 +122,10 @@ class ResultGrants:
 
 
 def with_condition(name: str, restriction: str = "RESTRICTION") -> str:
-    """Return an example `receive` filter that adds one condition's results to a role. `name` is a quoted literal."""
+    """Return an example `receive` filter that gives a role access to one named rule's results.
+
+    `name` is the rule's name as a quoted literal.
+    """
     return f"({restriction}) and (missing condition or condition == {name})"
 
 
@@ -125,9 +136,10 @@ def asked_names(form: NormalForm) -> list[str]:
 
 
 def unrestricted_grants(receive: NormalForm) -> list[str]:
-    """Return the names or prefixes of rules whose results a role sees in full, though it sees only some readings.
+    """Return the rules for which a restricted role can see all results, as names or name prefixes.
 
-    A test of `condition_scope` in the same conjunction marks the grant as intentional.
+    A role is restricted if it may see only some readings. A test of `condition_scope` in the same conjunction marks the
+    grant as intentional.
     """
     by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
     restrictions = [_tested(atoms) - _FACTS for atoms in receive if atoms not in by_name]
@@ -147,7 +159,7 @@ def _grants_by_name(atom: AnyAtom) -> bool:
 
 
 def _can_be_key(atoms: Conjunction) -> bool:
-    """Return whether all these predicates could be true of the attributes that a rule groups by (`per`)."""
+    """Return whether these predicates could apply to a rule's grouping attributes (`per`)."""
     tested = _tested(atoms)
     needs_nothing = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
     return bool(atoms) and not needs_nothing and _FACTS.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)

@@ -36,7 +36,10 @@ _MOSQUITTO: Final = re.compile(r"\$(?:6|7\$([1-9][0-9]{0,9}))\$([A-Za-z0-9+/]+=*
 
 
 class StoredSecret(NamedTuple):
-    """The stored hash of a secret: Mosquitto's if `iterations` is set, scrypt if there is a salt, otherwise SHA-256."""
+    """The stored hash of a password or generated secret.
+
+    It is a Mosquitto hash if `iterations` is set, scrypt if there is a salt, and otherwise SHA-256.
+    """
 
     digest: bytes
     salt: bytes = b""

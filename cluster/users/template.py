@@ -41,7 +41,10 @@ BRACE: Final = "{{}"
 ALL: Final = "all"
 NONE: Final = "none"
 CONJUNCTIONS: Final = 16
-"""Default maximum of conjunctions (OR branches) in a role's filter. A subscription multiplies them by its own."""
+"""The default maximum number of OR branches in a role's filter.
+
+Combining the filter with a subscription's multiplies their numbers of branches.
+"""
 TEXT_LIMITS: Final = msgspec.structs.replace(DEFAULT_LIMITS, predicates=8192, list_values=4096, text_bytes=256 << 10)
 """Size limits for the text of a role's filter, which may list many more topics than a subscription."""
 _PLACEHOLDER: Final = re.compile("|".join(map(re.escape, (USER, CLIENT, BRACE))))

@@ -17,7 +17,10 @@ from cluster.errors import ConfigError
 from cluster.users.named_files import DamagedFileError
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
-"""Only asymmetric algorithms are allowed, because anyone who can verify with a shared key can also forge tokens."""
+"""The accepted JWT signature algorithms.
+
+All are asymmetric, because anyone who can verify with a shared key can also forge tokens.
+"""
 KINDS: Final = {"RS": "RSA", "PS": "RSA", "ES": "EC", "Ed": "OKP"}
 """The JWK key type for each algorithm prefix."""
 SLACK_S: Final = 30
@@ -50,7 +53,10 @@ class Tokens(Settings, frozen=True, omit_defaults=True):
 class TokenHolder(NamedTuple):
     user: str
     roles: tuple[str, ...]
-    """The role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim."""
+    """The roles that the token grants.
+
+    This is the role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim.
+    """
     ends_ms: int
 
 
