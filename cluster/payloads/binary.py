@@ -21,7 +21,10 @@ from cluster.payloads.decoded import BROKEN, UndecodableError, check_size
 
 _DEPTH: Final = 32
 _ANY_KEYS_BYTES: Final = 32 * 1024
-"""Maximum size of a CBOR payload with keys other than strings. Crafted keys can collide, which takes quadratic time."""
+"""Maximum size of a CBOR payload that has non-string map keys.
+
+Such keys can be crafted to cause hash collisions, which make decoding take quadratic time.
+"""
 _DECIMAL_FRACTION: Final = 4
 _TRANSPARENT_TAGS: Final = frozenset({0, 1, 28, 32, 103, 256, 258, 1004, 55799})
 """The CBOR tags whose content is used as it is: times, dates, URIs, coordinates, sets, and markers."""
@@ -40,7 +43,10 @@ def _tagged(tag: int, content: Any, _immutable: bool) -> Any:
 
 
 class _Tags(dict[int, Callable[[Any, bool], Any]]):
-    """Replaces all of cbor2's tag decoders, which would compile regular expressions and compute with huge numbers."""
+    """Safe replacements for all of cbor2's tag decoders.
+
+    The built-in decoders would compile regular expressions and compute with huge numbers.
+    """
 
     def __missing__(self, tag: int) -> Callable[[Any, bool], Any]:
         return partial(_tagged, tag)

@@ -13,7 +13,10 @@ Value = bool | int | float | str | None
 Pairs = list[tuple[str, Any]]
 
 BROKEN: Final = math.nan
-"""Stands for a value that a device wrote incorrectly. NaN is never an attribute, so it is skipped and counted."""
+"""The placeholder for a malformed value in a payload.
+
+NaN never becomes an attribute, so the value is skipped and counted.
+"""
 
 DECODED_BYTES: Final = 256 * 1024
 """Maximum size of a payload that is decoded, except for valid JSON and Sparkplug B."""
@@ -49,7 +52,7 @@ class Measured(NamedTuple):
     time_s: float | None = None
     """The Unix time, if the payload has one."""
     offset_s: float = 0.0
-    """A time relative to the present. It orders the readings that have no `time_s`."""
+    """The reading's time relative to now, used to order readings that have no absolute time."""
 
     def attributes(self) -> dict[str, Any]:
         found = dict(self.values + self.source)
@@ -66,8 +69,9 @@ class Batch(NamedTuple):
     """The number of lines or values that could not be decoded."""
 
     def newest(self) -> dict[str, Any]:
-        """Return the newest value of each name. A reading without a time counts as current, and later ones win ties.
+        """Return the newest value of each attribute in the batch.
 
+        A reading without a time counts as current. Of readings with equal times, the later in the payload wins.
         Readings whose source contradicts that of the newest reading are ignored, so that one station's value is never
         combined with another station's name.
         """

@@ -22,7 +22,7 @@ LIST_BYTES: Final = 16 * 1024
 INTEGER_LOWEST: Final = -(2**63)
 INTEGER_END: Final = 2**64
 NAME_KEYS: Final = ("value_type", "name", "key", "type")
-"""The keys that name the `value` in an element of a list of name-value objects."""
+"""The keys that may hold the name in a list element such as `{"name": "temp", "value": 20}`."""
 SENSOR_COMMUNITY_LIST: Final = "sensordatavalues"
 """The list in which sensor.community's firmware sends its readings. Their names get no prefix."""
 

@@ -38,7 +38,10 @@ _CONTAINER_STARTS: Final = {
     "msgpack": frozenset((*range(0x81, 0xA0), *range(0xDC, 0xE0))),
     "cbor": frozenset(range(0x81, 0xDC)),
 }
-"""The first bytes of a non-empty map or array, and in CBOR of a tag that may enclose one."""
+"""For each binary format, the bytes that can start a non-empty map or array.
+
+For CBOR they include tags, because a tag may enclose a map or array.
+"""
 
 decode_strict_json = msgspec.json.Decoder().decode
 
@@ -106,7 +109,10 @@ def _is_utf_8(payload: bytes) -> bool:
 
 
 def _has_names(document: Any) -> bool:
-    """Return whether a document is a map with names, a list that starts with one, or a SenML pack."""
+    """Return whether a decoded payload contains named values.
+
+    That is true of a map with a string key, a list that starts with such a map, and a SenML pack.
+    """
     first = document[0] if type(document) is list and document else document
     return (type(first) is dict and any(type(key) is str for key in first)) or senml.is_pack(document)
 

@@ -1,4 +1,7 @@
-"""Applies a payload rule's `attributes`, `numbers` and `timezone`: copies values to other names, and converts text."""
+"""Copies payload values to other attribute names, and converts text to numbers and times.
+
+This implements a payload rule's `attributes`, `numbers` and `timezone`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ _IDENTIFIERS: Final = frozenset({"station", "device"})
 _TIME_KEYS: Final = ("time", "received_at", "timestamp", "ts")
 _POSITION_KEYS: Final = (("latitude", "longitude"), ("lat", "lon"), ("lat", "lng"))
 _GATEWAY = re.compile(r"gateway|^gw|^rx|base_?station", re.IGNORECASE)
-"""The keys of objects that describe the receiver of a radio message instead of its sender."""
+"""Matches the JSON keys that describe a radio gateway rather than the sending device."""
 _ENVELOPE_OBJECTS: Final = 64
 """Maximum number of objects outside a rule's `root` that are searched for a position."""
 
@@ -49,7 +52,10 @@ class ValueMapping:
         self._numeric = frozenset(() if isinstance(numbers, bool) else numbers) | (_NUMERIC & sources.keys())
 
     def converted(self, name: str, value: Any) -> Any:
-        """Return a payload's value as the attribute `name` holds it. An invalid `time` becomes None."""
+        """Convert a payload value to the type of the attribute `name`.
+
+        An invalid `time` becomes None.
+        """
         if name == "time" and name in self.sources:
             return _seconds(value, self._zone)
         if name in self._numeric:
@@ -67,7 +73,10 @@ class ValueMapping:
             }
 
     def candidates(self, name: str, levels: Mapping[str, str], document: Any, found: dict[str, Value]) -> Iterator[Any]:
-        """Yield the values that the paths for `name` have in the topic, the whole payload or its attributes."""
+        """Yield the candidate values for the attribute `name`, in order of preference.
+
+        Each configured path is looked up in the topic levels, then in the whole payload, then in the attributes found.
+        """
         for path in self.sources[name]:
             for value in (levels.get(path), value_at(document, path), found.get(path)):
                 converted = None if value is None else self.converted(name, value)
@@ -112,8 +121,9 @@ def child(node: Any, key: str) -> Any:
 
 
 def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the time and the first position that a payload has outside `content`, the part at a rule's `root`.
+    """Yield the time and position found in a payload's envelope, as (name, value) pairs.
 
+    The envelope is everything outside `content`, the part at a payload rule's `root`. Only the first position is used.
     Each value is yielded under its own path, and as `time`, `lat` or `lon`. Lists are not searched, because they hold
     the positions of gateways. No position is yielded if `content` has one.
     """

@@ -23,7 +23,10 @@ class Preset(NamedTuple):
 
 
 def _position(*objects: str) -> dict[str, list[str]]:
-    """Return the mapping that takes the position from the first of these object paths that has one."""
+    """Return the payload paths to try for `lat`, `lon` and `altitude`.
+
+    `objects` are the path prefixes of the objects that may hold a position, in order of preference.
+    """
     spellings = {
         "lat": ("latitude", "lat", "Latitude"),
         "lon": ("longitude", "lon", "lng", "Longitude"),
@@ -119,4 +122,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
         Preset("/ul/+/{device}/attrs/{name}", _FIWARE, value="{name}", numbers=True),
     ),
 }
-"""The topic patterns of each preset. A rule that has its own `topic` uses the settings of the first pattern."""
+"""The built-in presets by name, each with its topic patterns.
+
+If a payload rule names a preset and sets its own `topic`, it gets the settings of the preset's first pattern.
+"""

@@ -104,9 +104,12 @@ class PayloadReader:
         self.losses = DecodingLosses()
         self.sparkplug = SparkplugDecoder()
         self.client_id = ""
-        """The publisher, which samples of unread payloads name."""
+        """The publisher's client id, which is recorded with samples of undecodable payloads."""
         self.user: str | None = ""
-        """The user whose Sparkplug births apply; None for a client that has not logged in."""
+        """The publishing user, or None if the client has not logged in.
+
+        Sparkplug payloads are decoded with the birth messages of this user.
+        """
         self._rules = compile_rules(rules if devices is None else (*rules, PayloadRule("#")), devices is not None)
         self._known: dict[str, TopicMeaning] = {}
         """A cache by topic, which is cleared when it reaches _KNOWN_TOPICS entries."""
@@ -127,7 +130,9 @@ class PayloadReader:
     def attributes(
         self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
     ) -> dict[str, Value]:
-        """Return a new dict with the attributes of one message, and record in `losses` what it does not contain.
+        """Return a new dict with the attributes of one message.
+
+        Payloads and values that yield no attribute are recorded in `losses`.
 
         Args:
             topic: A valid topic name.
@@ -162,7 +167,9 @@ class PayloadReader:
     def attributes_again(
         self, topic: str, payload: bytes, content_type: str | None, user: str, fixed: Mapping[str, Value]
     ) -> dict[str, Value]:
-        """Return the attributes of a message that a role has rewritten, without counting its losses a second time.
+        """Extract a message's attributes again after the publisher's role has rewritten its payload.
+
+        `losses` is not updated, so that nothing is counted twice.
 
         Args:
             fixed: The values that the role sets. They select the row of the device table.
@@ -189,7 +196,10 @@ class PayloadReader:
         return meaning
 
     def space_bytes(self, topic: str, payload: bytes) -> int:
-        """Return how large a message's attributes may be, given that its payload may be stored as base64."""
+        """Return how many bytes of the publication size limit are left for a message's attributes.
+
+        Allows for the payload being stored as base64.
+        """
         stored_bytes = len(payload) if payload.isascii() else 4 * len(payload) // 3
         return self._publication_bytes - stored_bytes - 2 * len(topic.encode()) - 256
 
@@ -231,7 +241,10 @@ class PayloadReader:
         user: str | None,
         fixed: Mapping[str, Value],
     ) -> str:
-        """Collect the attributes of any payload. Return why the payload itself yields none, or "" if it does."""
+        """Add a payload's attributes to `collector`.
+
+        Returns the reason if the payload itself yields no attributes, otherwise "".
+        """
         if not payload:
             return ""  # an empty message clears a retained one, and is no reading
         document, problem = None, ""
@@ -278,7 +291,10 @@ class PayloadReader:
     def _flatten(
         self, collector: Collector, document: Any, meaning: TopicMeaning, topic: str, payload: bytes
     ) -> tuple[Any, str]:
-        """Collect a document's values. Return the document in plain types, and why it has no values, or ""."""
+        """Add a decoded payload's values to `collector`.
+
+        Returns the document in plain types, and the reason if it has no values, otherwise "".
+        """
         content, problem = document, NO_VALUES
         for key in meaning.root:
             content, problem = child(content, key), NO_ROOT
@@ -313,7 +329,10 @@ class PayloadReader:
     def _add_configured(
         self, collector: Collector, topic: str, document: Any, meaning: TopicMeaning, fixed: Mapping[str, Value]
     ) -> None:
-        """Add the attributes from the rule's mapping and the device table, displacing the payload's last values."""
+        """Add the attributes from the payload rule's mapping and from the device table.
+
+        If there are then too many attributes, the payload's last values are dropped.
+        """
         found, levels = collector.found, meaning.attributes | {"topic": topic}
         added: dict[str, Value] = {}
         if (mapping := meaning.mapping) is not None:

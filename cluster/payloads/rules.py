@@ -49,16 +49,25 @@ class TopicMeaning(msgspec.Struct, frozen=True):
     lists: bool = True
     mapping: ValueMapping | None = None
     is_plain: bool = True
-    """Whether a flat JSON object and the captured topic levels are already the complete attributes."""
+    """Whether flat JSON payloads can take the fast path.
+
+    If so, the attributes are just the object's members and the captured topic levels.
+    """
     keeps_paths: bool = False
-    """Whether all values also keep the names that they have without `root`, so that a preset breaks no filter."""
+    """Whether values are also available under their full path from the top of the payload.
+
+    Set for presets, so that a preset's `root` does not break filters that use the full paths.
+    """
 
 
 class CompiledRule:
     """A payload rule whose topic pattern is compiled to a regular expression."""
 
     def __init__(self, rule: PayloadRule, has_devices: bool, unless: str = "") -> None:
-        """Raise ConfigError for an invalid rule. It will not apply to topics in which the regex `unless` is found."""
+        """Compile the rule. Raises ConfigError if it is invalid.
+
+        Topics in which the regular expression `unless` is found are excluded from the rule.
+        """
         self._pattern, self._names = _topic_pattern(rule.topic)
         self._unless = re.compile(unless) if unless else None
         unknown = {found[1] for found in _PLACE.finditer(rule.value)} - set(self._names)

@@ -22,7 +22,10 @@ NAMESPACE: Final = "spBv1.0/"
 PAYLOAD_BYTES: Final = 1 << 20
 METRICS_MAX: Final = 20_000
 DECLARED_BYTES = 32 << 20
-"""Maximum memory for the declarations of all births, estimated as _ENTRY_BYTES per metric plus its name."""
+"""Maximum memory for the metric names and types remembered from birth messages.
+
+Each metric is estimated as _ENTRY_BYTES plus its name.
+"""
 
 _ENTRY_BYTES: Final = 250
 _NAME_CHARACTERS: Final = 256
@@ -79,14 +82,18 @@ class SparkplugDecoder:
 
     def __init__(self) -> None:
         self._declared: dict[str, dict[tuple[str, ...], _Declared]] = {}
-        """By user, and then by the topic's levels without the message type; least recently used first."""
+        """The metric declarations from birth messages, by user and then by edge node or device.
+
+        The inner key is the topic's levels without the message type. The least recently used entries come first.
+        """
         self._sizes: Counter[str] = Counter()
         self.size_bytes = 0
 
     def decode(self, topic: str, payload: bytes, user: str | None) -> Batch:
-        """Return the current metrics as one reading, preceded by a reading for each historical time.
+        """Decode a Sparkplug B payload into a batch of readings.
 
-        Metrics with an unknown alias are counted in `skipped`.
+        The current metrics form one reading, which is preceded by a reading for each historical time. Metrics with an
+        unknown alias are counted in `skipped`.
 
         Args:
             user: Whose declarations to use and update. None uses and stores none.
@@ -150,9 +157,10 @@ class SparkplugDecoder:
 
 
 def _readings(named: list[tuple[str, Any, Any]], source: Pairs, sent_ms: int) -> list[Measured]:
-    """Group (name, metric, value) triples into a reading for each past time, followed by the current reading.
+    """Group Sparkplug metrics into readings by timestamp, with the current reading last.
 
-    A value is past if it is marked as historical, or if the payload has a later value for the same name.
+    `named` holds (name, metric, value) triples. A value is past if it is marked as historical, or if the payload has a
+    later value for the same name.
     """
     latest_ms: dict[str, int] = {}
     for name, metric, _ in named:

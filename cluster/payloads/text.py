@@ -21,10 +21,16 @@ PADDING: Final = " \t\r\n\0\ufeff"
 
 _UTF_16 = re.compile(rb"(\xff\xfe|\xfe\xff)|(\0[{\[]\0)|([{\[]\0[^\0]\0)")
 _UTF_16_CODECS: Final = {1: "utf-16", 2: "utf-16-be", 3: "utf-16-le"}
-"""The codec for each group of _UTF_16: a byte order mark, or the start of JSON in either byte order."""
+"""The UTF-16 codec to use, by the number of the group that matched in the regex _UTF_16.
+
+Group 1 is a byte order mark. Groups 2 and 3 are the start of JSON in either byte order.
+"""
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1b]")
 _PACKED_NUMBER = re.compile(rb"\0.*|..\0\0(?:\0{4})?|(?!\d\d)(?=.*[\x80-\xff])(?:.{4}|[@A\xc0].{7})", re.DOTALL)
-"""Bytes that are more likely a binary integer or float than text with padding or in Latin-1."""
+"""Matches payloads that are probably a binary integer or float.
+
+They could otherwise be mistaken for padded text or Latin-1.
+"""
 _WINDOWS_1252: Final = {
     0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(128, 256)
 }
@@ -32,11 +38,14 @@ _WINDOWS_1252: Final = {
 _NUMBER = re.compile(r"[+-]?(?:(\d{1,20})|(?:\d{1,40}\.\d{0,40}|\.\d{1,40}|\d{1,40})(?:[eE][+-]?\d{1,3})?)", re.ASCII)
 _CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)
 _WITH_UNIT = re.compile(r"([+-]?[\d.,]{1,40})\s*(?:[^\d\s.,+xX-][^\d\s]{0,9}(?:(?<=m)[23](?:/[a-z]+)?)?)?")
-"""A number and its unit. The only digit in a unit is the exponent of m2 or m3, so `12:30` and `3e99999` have none."""
+"""Matches a number with an optional unit.
+
+The only digit allowed in a unit is the exponent of m2 or m3, so `12:30` and `3e99999` do not match.
+"""
 _DECIMAL_COMMA = re.compile(r"[+-]?(?:0,\d+|\d+,(?:\d{1,2}|\d{4,}))", re.ASCII)
 
 _TOKENS_MAX: Final = 20_000
-"""Only so many names and values are repaired, which bounds the time for one payload."""
+"""Maximum number of tokens repaired in a malformed JSON payload, to bound the time spent on it."""
 _TOKEN = re.compile(
     r"""(?P<string>"[^"\\]*(?:\\.[^"\\]*)*"?)
       | '(?P<quoted>[^'\\]*(?:\\.[^'\\]*)*)'?
@@ -65,7 +74,10 @@ def to_text(payload: bytes) -> str:
 
 
 def is_binary(payload: bytes) -> bool:
-    """Return whether a payload starts like no text in any supported encoding. The check takes constant time."""
+    """Return whether a payload looks like binary data rather than text.
+
+    Only the first bytes are checked, so this takes constant time.
+    """
     return _CONTROL.search(payload, 0, 16) is not None and not _UTF_16.match(payload) and b"{" not in payload[:4]
 
 

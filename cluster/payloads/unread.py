@@ -39,7 +39,7 @@ class _Sample:
 
 
 class DecodingLosses:
-    """Records what payloads did not contribute to their publications' attributes."""
+    """Counts the payloads and values that could not be converted to attributes."""
 
     def __init__(self) -> None:
         self.unread = 0
@@ -62,7 +62,7 @@ class DecodingLosses:
         return {"payloads_unread": self.unread, "payload_values_skipped": self.skipped}
 
     def report(self) -> dict[str, Any]:
-        """Return one connection point's part of the result of `Admin.payloads`."""
+        """Return this connection point's counters and samples, for `Admin.payloads`."""
         return {"unread": self.unread, "skipped_values": self.skipped, "samples": self.samples()}
 
     def samples(self) -> list[dict[str, Any]]:
