@@ -27,10 +27,16 @@ KNOWN_MAX: Final = 200_000
 """Maximum number of distinct cells that are cached, across all columns."""
 
 MANY: Final = 256
-"""If a batch has more distinct new cells than this, type inference first checks in bulk whether all are numbers."""
+"""The number of distinct new cells above which type inference tries a fast path.
+
+The fast path checks in bulk whether all of a batch's new cells are numbers.
+"""
 
 KNOWN_LENGTH: Final = 64
-"""Maximum length of a cached cell. Longer cells are cached only if they do not match their column's type."""
+"""Maximum length of a cached cell.
+
+Cells that do not match their column's type are cached even if they are longer.
+"""
 
 NUMBER_LENGTH: Final = 400
 """Longer cells are treated as text: no valid number has so many digits, and int() would take quadratic time."""
@@ -128,7 +134,7 @@ class Evidence:
 
 
 def _plain_shape(cells: set[str]) -> str:
-    """Return "whole" if all cells are plain integers, "point" if they are numbers with decimal points, or else ""."""
+    """Classify a set of cells in bulk: "whole" for plain integers, "point" for decimal numbers, otherwise ""."""
     text = "\n".join(cells)
     if not text.isascii() or text.encode().translate(None, b"0123456789.-\n") or _PADDED.search("\n" + text):
         return ""

@@ -42,7 +42,10 @@ _MARKS = (
 )
 _LINE_END = re.compile(r"\r\n|\r|\n")
 _WESTERN = re.compile(r"[A-Za-z\d\s\"'(/.,;\t|-][À-ÖØ-öø-þŒœŠšŽžŸ]{1,2}(?![À-þ])|[°µ²³·¹ºª€£§«»¿¡–—‘’“”…½¼¾±×\xa0]")
-"""Matches non-ASCII characters as used in Western European text: one or two letters in a word, or a common symbol."""
+"""Matches non-ASCII characters that are typical of Western European text.
+
+These are one or two letters in a word, or a common symbol.
+"""
 
 
 class Contents:
@@ -178,7 +181,10 @@ class Blocks:
 
 
 def _is_too_long(pieces: list[str], head: str) -> bool:
-    """Return whether the line that starts with `pieces` and ends in `head` exceeds LINE_BYTES_MAX."""
+    """Return whether a line that spans several reads exceeds LINE_BYTES_MAX.
+
+    `pieces` holds the start of the line, and `head` starts with the rest.
+    """
     if sum(map(len, pieces)) + len(head) <= LINE_BYTES_MAX // 4:  # a character is at most 4 bytes in UTF-8
         return False
     end = _LINE_END.search(head)
@@ -221,7 +227,10 @@ def encoding_of(first: bytes) -> str:
 
 
 def blocks_of(text: str) -> Iterator[str]:
-    """Split a text into blocks of complete lines, because `lines_of` needs four times the memory of its input."""
+    """Split a text into blocks of complete lines.
+
+    This bounds the memory of `lines_of`, which needs four times the size of its input.
+    """
     start = 0
     while start < len(text):
         end = text.find("\n", start + BLOCK_BYTES) + 1 or len(text)

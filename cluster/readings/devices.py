@@ -30,7 +30,7 @@ _STANDARD_NAMES: Final = {
     **dict.fromkeys(("lat", "latitude", "latitud"), "lat"),
     **dict.fromkeys(("lon", "lng", "long", "longitude", "longitud"), "lon"),
 }
-"""The attribute for each column name that is recognised in any letter case."""
+"""Maps well-known column names, in lower case, to attribute names."""
 
 
 def with_devices(config: Config) -> Config:

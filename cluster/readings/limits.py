@@ -52,7 +52,10 @@ class Limit(Settings, frozen=True):
     allowed: Annotated[int, Meta(ge=0)] = 0
     """How often per calendar year the limit may be exceeded. For an eight-hour mean, this counts days."""
     consecutive: Annotated[int, Meta(ge=1, le=24)] = 1
-    """How many consecutive hours above the limit count as one exceedance; above 1 only for alert thresholds."""
+    """The number of consecutive hours above the limit that count as one exceedance.
+
+    It is 1 except for alert thresholds.
+    """
     note: str = ""
 
 

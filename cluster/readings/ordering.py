@@ -26,7 +26,9 @@ def by_time(
     at: Callable[[Publication], float | None],
     chunk_readings: int = CHUNK_READINGS,
 ) -> Iterator[Publication]:
-    """Yield the readings oldest first. The sort is stable, and a reading without a time stays after its predecessor.
+    """Yield the readings sorted by time, oldest first.
+
+    The sort is stable. A reading without a time stays after the reading that preceded it.
 
     Args:
         at: Returns a reading's timestamp, or None.

@@ -33,7 +33,10 @@ class RowBatch(NamedTuple):
     lines: Sequence[int]
     """The 1-based number of the line on which each row ends."""
     trouble: str = ""
-    """Why the row after this batch, on line `at`, could not be parsed; "" if there was no error."""
+    """The parse error that ended this batch, or "".
+
+    It concerns the row after the batch, on line `at`.
+    """
     at: int = 0
     damaged: bool = False
     """Whether the file is corrupt, so that nothing more can be read."""
@@ -81,9 +84,9 @@ def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[
 
 
 def _rows_after_open_quote(lines: list[str], separator: str, line: int) -> Iterator[RowBatch]:
-    """Parse the lines after a quote that none of them closes, in linear time.
+    """Parse the lines that follow an unclosed quote, as one row per line.
 
-    A quote that one of these lines leaves open is not closed either, so no row spans lines.
+    This takes linear time. A quote that one of these lines leaves open is not closed either, so no row spans lines.
     """
     begin = 0
     for at, one in enumerate(lines):
@@ -95,9 +98,9 @@ def _rows_after_open_quote(lines: list[str], separator: str, line: int) -> Itera
 
 
 def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[str]], str]:
-    """Parse rows up to the first error. Return them with the error, which is _OPEN if the text ends inside quotes.
+    """Parse CSV lines up to the first error, and return the rows and the error message.
 
-    `quoted` is whether the lines contain any quote character.
+    The error is _OPEN if the text ends inside quotes. `quoted` is whether the lines contain any quote character.
     """
     reader = csv.reader([*lines, _SENTINEL] if quoted else lines, delimiter=separator, skipinitialspace=True)
     rows: list[list[str]] = []
@@ -119,7 +122,7 @@ def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[st
 
 
 def _has_stray_quote(lines: list[str], separator: str) -> bool:
-    """Return whether the lines that the CSV parser joined into one row are more likely separate rows."""
+    """Return whether a multi-line CSV row is probably several rows joined by a stray quote."""
     padding = re.compile(rf'" +(?={re.escape(separator)}|[\r\n]|$)' if separator != " " else "(?!)")
     try:
         next(

@@ -43,7 +43,10 @@ class Trouble:
 
 @dataclass(slots=True)
 class Note:
-    """A warning that some input was altered or omitted when published, with its first line and a count."""
+    """A warning that some input was altered or omitted.
+
+    `line` is the first occurrence, and `count` the number of occurrences.
+    """
 
     file: str
     line: int

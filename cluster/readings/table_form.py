@@ -57,7 +57,10 @@ _UNITS: Final = frozenset(
 _SIGNED = re.compile(r".*[%‰°²³µμΩ].*|[A-Za-z]+/[A-Za-z]+\d?|[A-Za-z /]+[-^]-?\d")
 
 _LOGGERS: Final = {"TOA5": 4, "TOACI1": 2}
-"""The header lines in a Campbell Scientific logger file, by the format name that starts it. Line 2 has the names."""
+"""The number of header lines in each Campbell Scientific logger format.
+
+Such a file starts with the format's name, and has the column names in line 2.
+"""
 
 Row = tuple[int, list[str]]
 """A CSV row: the number of the line on which it ends, and its fields."""
@@ -92,7 +95,10 @@ class TableForm:
     notes: list[str] = field(default_factory=list)
     """Descriptions of detection results that may surprise the user."""
     usual: str = ","
-    """The separator that the file extension implies. `str()` names the actual separator only if it differs."""
+    """The separator that the file extension implies.
+
+    The format description from `str()` mentions the actual separator only if it differs from this one.
+    """
     keep_totals: bool = False
 
     def batches(self, blocks: Iterable[str], line: int = 0) -> Iterator[RowBatch]:
@@ -232,9 +238,10 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
 
 
 def _numeric(head: list[Row], full: list[int], pattern: str | None = None) -> set[int]:
-    """Return the indexes of the mostly numeric columns, using the last third of the rows to avoid titles and headers.
+    """Return the indexes of the columns that are mostly numeric.
 
-    If `pattern` is given, count cells that match it instead of numbers.
+    Only the last third of the rows is examined, to avoid titles and headers. If `pattern` is given, count cells that
+    match it instead of numbers.
     """
     later = [head[place][1] for place in full[-((len(full) + 2) // 3) :]]
     found = set()
@@ -252,10 +259,10 @@ def _is_number(cell: str) -> bool:
 
 
 def _is_data(row: list[str], numeric: set[int], digits: set[int]) -> bool:
-    """Return whether a row is data: its numeric columns have at least one number, and their other cells are blank.
+    """Return whether a row looks like data rather than a title or header.
 
-    `digits` are the columns that usually contain digits, such as dates and codes. A row with only words in those is not
-    data.
+    Its cells in the `numeric` columns must be numbers or blank, with at least one number. `digits` are the columns that
+    usually contain digits, such as dates and codes. A row with only words in those is not data.
     """
     cells = {column: cell.strip() for column, cell in enumerate(row)}
     cells = {column: cell for column, cell in cells.items() if cell and cell.lower() not in MISSING}
@@ -271,9 +278,10 @@ def _is_names(row: list[str], usual: int) -> bool:
 
 
 def _without_names(head: list[Row], first: int, source: str) -> int:
-    """Return the header's index when no full-width row precedes the data. Raises ReadingsError if there is none.
+    """Return the index of the header row in a file that has no obvious header.
 
-    The apparent data row is itself the header if it mixes words with years or small numbers: `station,2025,2026`.
+    Used when no full-width row precedes the data. Raises ReadingsError if no header is found. The apparent data row is
+    itself the header if it mixes words with years or small numbers: `station,2025,2026`.
     """
     line, row = head[first]
     numbers = [cell.strip() for cell in row if _is_number(cell)]
@@ -349,9 +357,9 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
 
 
 def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None]) -> list[Evidence]:
-    """Count each column's cells by lexical form, for type inference, over the complete data rows.
+    """Collect statistics on each column's cells, for type inference.
 
-    `skipped` is the number of lines before `text`.
+    The cells of the complete data rows are counted by lexical form. `skipped` is the number of lines before `text`.
     """
     width, after = len(columns), form.data_line
     evidence = [Evidence(width) for _ in columns]
@@ -376,7 +384,10 @@ def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None])
 
 
 def _quoted_codes(text: str, separator: str, width: int, evidence: list[Evidence]) -> set[int]:
-    """Return the indexes of integer columns that are quoted while other numbers are not. They are read as text."""
+    """Return the indexes of columns with quoted integers, which are read as text.
+
+    This applies only if the file has another numeric column that is not quoted.
+    """
     lines = list(islice(lines_of(text[:BLOCK_BYTES]), 1, HEAD_ROWS))
     if not any('"' in line for line in lines):
         return set()

@@ -105,7 +105,10 @@ class _Pass:
                 self._refuse(at, trouble)
 
     def _note_joined_lines(self, rows: list[list[str]], lines: Sequence[int]) -> None:
-        """Report each quoted cell that contains a line with a whole row's separators. Its quote may be a stray one."""
+        """Warn about multi-line cells that may be caused by a stray quote.
+
+        A cell is suspect if one of its lines has as many separators as a whole row.
+        """
         separator = self._form.separator
         for line, row in zip(lines, rows, strict=True):
             text = separator.join(row)

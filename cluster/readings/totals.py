@@ -20,7 +20,10 @@ from typing import Final
 from cluster.readings.rows import RowBatch
 
 HELD_MAX: Final = 64
-"""Maximum number of consecutive candidates. A longer run consists of readings."""
+"""Maximum number of consecutive rows that can be treated as summary rows.
+
+A longer run of such rows is taken to be readings.
+"""
 
 _LABEL = re.compile(
     r"""^[ *=]*(?:
@@ -33,7 +36,10 @@ _LABEL = re.compile(
     )[ *:]*(?:\([^()\n]{0,30}\):?[ ]*)?$""",
     re.VERBOSE | re.IGNORECASE | re.MULTILINE,
 )
-"""The labels of summary rows. The group `name` has those that are also common names, and `phrase` the longer ones."""
+"""Matches the label of a summary row, such as `Total`.
+
+The group `name` matches labels that are also common names, such as `Max`. `phrase` matches longer labels.
+"""
 _DATE = re.compile(
     r"\d{4}-\d\d-\d\d|\d\d?/\d\d?/\d\d|\d\d?\.\d\d?\.\d{4}|\d\d?[ -][A-Za-z]{3}[ -]\d{4}|^1\d{9}(?:\d{3})?$"
 )
@@ -42,7 +48,7 @@ _WORD = re.compile(r"[^\W\d]{2}")
 
 
 def without_totals(batches: Iterable[RowBatch], after_line: int) -> Iterator[RowBatch]:
-    """Yield the same rows, but summaries in batches of their own that have `is_summary` set.
+    """Yield the rows, with summary rows split off into separate batches marked `is_summary`.
 
     Args:
         after_line: The last line before the data. Rows up to it are never summaries.
@@ -62,10 +68,10 @@ class _Sorter:
     def __init__(self, after_line: int) -> None:
         self._after_line = after_line
         self._previous: list[str] = []
-        """The latest reading."""
+        """The most recent data row."""
         self._held: list[tuple[int, list[str]]] = []
         self._names: set[str] = set()
-        """The labels that turned out to belong to readings."""
+        """The labels that look like a summary's, such as `Max`, but were found on data rows."""
 
     def sort(self, batch: RowBatch) -> Iterator[RowBatch]:
         rows, lines = batch.rows, batch.lines
@@ -108,11 +114,14 @@ class _Sorter:
             yield RowBatch([row], [line], is_summary=is_summary)
 
     def _is_out_of_place(self, row: list[str]) -> bool:
-        """Return whether the row's label is in a column in which the latest reading has a number or a date."""
+        """Return whether the row has its label in a column that normally holds numbers or dates.
+
+        The most recent data row determines what the column holds.
+        """
         above = self._above_label(row)
         return bool(_DATE.search(above) or (_AMOUNT.match(above) and not _WORD.search(above)))
 
     def _above_label(self, row: list[str]) -> str:
-        """Return the latest reading's cell in the column of this row's label."""
+        """Return the cell above this row's label, taken from the most recent data row."""
         column = next(column for column, cell in enumerate(row) if cell.strip())
         return self._previous[column].strip() if column < len(self._previous) else ""
