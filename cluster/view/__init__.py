@@ -1,4 +1,4 @@
-"""A view is the agreed, numbered list of broker processes (slices), and which matcher owns which subscriptions.
+"""The cluster view: a versioned list of the broker processes and of the subscriptions that each matcher owns.
 
 view          the view, the matcher grid, and the hash from subscriptions to key groups
 assignment    reassigns key groups when matchers are added, removed or lost

@@ -63,7 +63,7 @@ def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
 
 
 def starting_tables(before: bytes, grid: Grid) -> Column:
-    """For each wanted matcher replica set, return the existing key group assignment that it starts from.
+    """Choose an existing assignment of subscriptions to matchers as the starting point for each replica set in `grid`.
 
     A copy starts from the table in which its matchers own the most groups. A copy with only new matchers starts from an
     unused table if there is one.
@@ -81,7 +81,10 @@ def starting_tables(before: bytes, grid: Grid) -> Column:
 
 
 def arrange(before: bytes, grid: Grid) -> bytes:
-    """Assign the key groups to the matchers of each equally sized replica set in `grid`, moving few groups."""
+    """Assign the subscription hash buckets to the matchers of every replica set, moving few of them.
+
+    All replica sets in `grid` must have the same size.
+    """
     starts = starting_tables(before, grid)
     first = reassign(starts[0].tobytes(), grid[0])
     others = (_alike(u16(first), grid[0], start, slots) for start, slots in zip(starts[1:], grid[1:], strict=True))
@@ -89,7 +92,10 @@ def arrange(before: bytes, grid: Grid) -> bytes:
 
 
 def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int]) -> bytes:
-    """Divide the key groups among the matchers `slots` as the replica set `model` does, moving few groups."""
+    """Partition the subscriptions of one replica set in the same way as another set, `model`.
+
+    The partitions are assigned to the matchers `slots` so that few key groups move from their owners in `start`.
+    """
     pairs, counts = np.unique(model.astype(np.int64) << 16 | start, return_counts=True)
     free = dict.fromkeys(slots)
     counterparts: dict[int, int] = {}

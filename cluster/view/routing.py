@@ -20,10 +20,10 @@ def access_point_of(view: View, client: int) -> int:
 
 
 def copy_of(view: View, access_point: int, client: int) -> int:
-    """Return which matcher replica set (copy) gets a client's publications, when there are several access points.
+    """Return the index of the matcher replica set that handles a client's publications.
 
-    Each access point uses an equal, contiguous range of the serving copies, so that its batches split into few parts.
-    Fibonacci hashing spreads consecutive clients evenly over that range.
+    Used when there are several access points. Each access point uses an equal, contiguous range of the serving copies,
+    so that its batches split into few parts. Fibonacci hashing spreads consecutive clients evenly over that range.
     """
     count = len(view.access_points)
     within = (client // count * 0x9E3779B9) & 0xFFFFFFFF
@@ -47,9 +47,9 @@ def exit_point_of(exit_points: Sequence[int], publisher: str) -> int:
 
 
 def unmatched_sender_of(matchers: Sequence[int], sequence: int) -> int:
-    """Return the matcher that also forwards a batch's unmatched publications, when the output stores everything.
+    """Choose the matcher that forwards a batch's unmatched publications to the output log.
 
-    Every matcher computes the same choice from the batch's `expect` and `sequence`. Hashing the sequence spreads the
-    work even if all batches have the same size.
+    This is needed only if the log stores all publications. Every matcher computes the same choice from the batch's
+    `expect` and `sequence`. Hashing the sequence spreads the work even if all batches have the same size.
     """
     return matchers[(sequence * 0x9E3779B97F4A7C15 >> 40 & 0xFFFF) % len(matchers)]

@@ -70,7 +70,7 @@ def tables_of(owners: bytes) -> Column:
 
 
 class MatcherCopy:
-    """Matchers that together hold every subscription once."""
+    """A replica set: a group of matchers that together hold one copy of every subscription."""
 
     def __init__(self, table: Column) -> None:
         counts = np.bincount(table)
@@ -138,14 +138,18 @@ class View:
 
     @cached_property
     def copies(self) -> tuple[MatcherCopy, ...]:
-        """All replica sets (copies) of the matcher layer. Each holds every subscription, so can match a batch alone."""
+        """All matcher replica sets.
+
+        Each holds every subscription, so it can match a batch alone.
+        """
         return tuple(MatcherCopy(table) for table in tables_of(self.owners))
 
     @cached_property
     def serving(self) -> tuple[int, ...]:
-        """The ascending indexes of the matcher replica sets (copies) that get publications. No two share a matcher.
+        """The indexes of the matcher replica sets that receive publications, ascending.
 
-        A copy that is being filled, or has borrowed a matcher, is left out: it would overload the matchers it shares.
+        No two of them share a matcher. A copy that is being filled, or has borrowed a matcher, is left out: it would
+        overload the matchers it shares.
         """
         chosen: list[int] = []
         used: set[int] = set()
@@ -176,7 +180,7 @@ class View:
         return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
 
     def is_filling(self, matcher: int) -> bool:
-        """Return whether the matcher gets no publications yet, because its replica set is still being filled."""
+        """Return whether the matcher's replica set is still loading subscriptions, and so receives no publications."""
         copies = [index for index, copy in enumerate(self.copies) if matcher in copy.group_counts]
         return bool(copies) and set(copies).isdisjoint(self.serving)
 
@@ -199,7 +203,7 @@ class View:
         return np.flatnonzero(self.held_by(matcher)).tolist()
 
     def holds_more(self, matcher: int, copy: int) -> bool:
-        """Return whether the matcher also holds key groups for a replica set other than `copy`."""
+        """Return whether the matcher also holds subscriptions for a replica set other than number `copy`."""
         return len(self.copies) > 1 and self._held_counts[matcher] > self.copies[copy].group_counts[matcher]
 
     @cached_property
@@ -212,7 +216,10 @@ class View:
 
 
 def view_of(message: Install | Prepare | Recover) -> View:
-    """Return the cluster view in a message. It is cached, so that a state machine and its wrapper share it."""
+    """Return the cluster view that a message contains.
+
+    The result is cached, so that a state machine and the code that hosts it share one object.
+    """
     return _view(message.epoch, tuple(message.members), message.owners)
 
 
@@ -222,7 +229,10 @@ def _view(epoch: int, members: tuple[Member, ...], owners: bytes) -> View:
 
 
 def first_view(members: Iterable[Member], copies: int = 1) -> View:
-    """Return a new cluster's first view. Consecutive matchers form a replica set and share the key groups evenly."""
+    """Return the initial view of a new cluster.
+
+    Consecutive matchers form a replica set, and share the key groups evenly.
+    """
     known = tuple(sorted(members, key=lambda member: member.peer))
     slots = [member.slot for member in known if member.layer == MATCHER]
     size = len(slots) // copies
