@@ -99,7 +99,7 @@ class Assembly:
         self.matched_disk = MatchedDisk()
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
-        """Returns the wall-clock time for a new connection point in microseconds since 1970; 0 leaves it unset."""
+        """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
         self.coordinator = Coordinator(config)
         self.roles: dict[Peer, Role] = {}
         self.incarnations: dict[Peer, int] = {}
@@ -108,7 +108,10 @@ class Assembly:
         self.serving: set[Peer] = set()
         """The connection points that accept clients."""
         self.touched: set[Peer] = set()
-        """The simulated processes that have had an event, or asked to be called again, since their last `drain`."""
+        """The simulated processes that need a `drain` call.
+
+        They have had an event, or asked to be called again, since their last one.
+        """
         self._again: set[Peer] = set()
         self._flushing: set[Peer] = set()
         self._answers: deque[Status | Answer] = deque()  # replies to operators
@@ -145,7 +148,7 @@ class Assembly:
         return message
 
     def see_flushed(self, sender: Peer) -> None:
-        """If a simulated process is waiting for its sent messages to be handled, notify it once none is in flight."""
+        """Complete a simulated process's pending flush, if none of its messages is still in flight."""
         if sender in self._flushing and not any(lane[0] == sender for lane in self.lanes):
             self._flushing.discard(sender)
             self.feed(sender, Flushed())
@@ -165,7 +168,10 @@ class Assembly:
         return [*waiting, *(peer for peer in writers if peer in self.roles)]
 
     def sync(self, peer: Peer, count: int | None = None) -> None:
-        """Sync a simulated process's writes and confirm them. `count` limits a connection point to its oldest ones."""
+        """Simulate a disk sync for a process, and confirm the writes to it.
+
+        For a connection point, `count` limits the sync to that many of the oldest write batches.
+        """
         if peer.layer == EXIT_POINT:
             upto = self.matched_disk.slot(peer.slot).sync()
         else:

@@ -345,7 +345,10 @@ class _ToSocket(asyncio.Protocol):
         self._socket.write(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Half-close first: a full close would reset a client that is still sending before it reads the reason."""
+        """Half-close the client's socket, and close it fully after a delay.
+
+        An immediate close would reset a client that is still sending, before it has read the disconnect reason.
+        """
         if not self._socket.is_closing():
             with contextlib.suppress(OSError):  # the socket is already closed
                 self._socket.write_eof()

@@ -49,7 +49,10 @@ class SlotRows:
         self.marks.take(matched)
 
     def sync(self) -> int | None:
-        """Make all rows durable. Return the number of the last append, or None if no append requested a sync."""
+        """Make all rows durable, and return the serial number of the last write.
+
+        Returns None if no write was waiting for a sync.
+        """
         self.durable = len(self.rows)
         self.synced, waited = self.appended, self.wanted > self.synced
         return self.synced if waited else None

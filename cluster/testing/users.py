@@ -16,9 +16,10 @@ LocalUsers = str | Path | Mapping[str, Any]
 
 
 def local_users(users: LocalUsers) -> UsersDocument:
-    """Load the users, and give each a certificate name so that a test can log in without a password.
+    """Load the users for a test cluster.
 
-    The file's permissions are not checked, because test users have no real secrets.
+    Each user gets a certificate name, so that a test can log in without a password. The file's permissions are not
+    checked, because test users have no real secrets.
 
     Raises:
         ConfigError: The users document is invalid.
