@@ -32,7 +32,10 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
-    """Yield (key to change, reason) for contradictory settings. With `guarded`, also for ports exposed without TLS."""
+    """Yield the key to change and the reason for each contradiction in the configuration.
+
+    With `guarded`, also report ports that are exposed without TLS.
+    """
     if config.layers.matchers * config.layers.matcher_copies > MAX_SLOTS:
         yield ("layers.matcher_copies", f"multiplied by layers.matchers, it gives more than {MAX_SLOTS} processes")
     last = (config.mqtt.port or 0) + config.layers.connection_points - 1

@@ -74,7 +74,10 @@ def no_such_key(key: str, allowed: Iterable[str]) -> str:
 
 
 def _types_at(kind: Any, path: Places) -> list[Any]:
-    """Return msgspec's descriptions of the types that the settings class `kind` allows at a path in the document."""
+    """Return the types that are allowed at a path in the YAML document, as `msgspec.inspect` objects.
+
+    `kind` is the settings class of the whole document.
+    """
     from msgspec import inspect  # only needed for errors, and slow to import
 
     def alternatives(types: Iterable[Any]) -> list[Any]:

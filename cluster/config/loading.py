@@ -128,7 +128,7 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
 
 
 def kept_directory(path: str | Path) -> Path | None:
-    """Return the data directory if it already exists relative to the working directory, otherwise None.
+    """Return the data directory at its legacy location, or None if there is no data there.
 
     Earlier releases resolved a relative `data_directory` against the working directory instead of the configuration's
     directory. A cluster that has its data there keeps using it.
@@ -143,7 +143,10 @@ def kept_directory(path: str | Path) -> Path | None:
 
 
 def _other_kind(document: Any) -> tuple[str, str] | None:
-    """If the document is another kind of YAML file, return the key that identifies it and an error message."""
+    """Detect a YAML file that is not a cluster configuration, such as a scaling policy.
+
+    Returns the key that reveals this and an error message, or None.
+    """
     if isinstance(document, dict):
         for key, what in OTHER_KINDS.items():
             if key in document:

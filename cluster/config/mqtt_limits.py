@@ -11,7 +11,10 @@ from typing import NamedTuple
 from cluster.config.sections import ClientLimits, Config
 
 PACKET_BYTES = 3_000_000
-"""The default maximum packet size. Encoded as base64, such a payload still fits in a subscriber's default queue."""
+"""The default maximum size of an MQTT packet.
+
+A payload of this size still fits in a subscriber's default queue after base64 encoding.
+"""
 TIMEOUT_MS = 60_000
 
 

@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 MAX_SLOTS = 2047
 MAX_COPIES = 64
-"""Maximum replicas of the matcher layer. Each adds 8 kB to the cluster view and gets every subscription change."""
+"""Maximum number of replicas of each matcher.
+
+Each replica of the matcher layer adds 8 kB to the cluster view, and receives every subscription change.
+"""
 
 Count = Annotated[int, Meta(ge=1, le=MAX_SLOTS)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
@@ -111,7 +114,10 @@ class ClientPort(Settings, frozen=True):
 
     @property
     def needs_users(self) -> bool:
-        """Whether these port settings require the cluster to have users before it may start."""
+        """Whether this port requires authentication, because other hosts can reach it.
+
+        If so, the cluster does not start without users. `insecure` lifts the requirement.
+        """
         return not is_loopback(self.host) and self.insecure not in (True, "no-users")
 
     @property
@@ -285,8 +291,10 @@ class LaneSettings(Settings, frozen=True):
 
 
 class ClientLimits(Settings, frozen=True):
-    """Limits on client input. Exceeding a connection limit closes the connection with a reason. Exceeding a request or
-    publication limit rejects only that request or publication.
+    """Limits on what clients may send.
+
+    Exceeding a connection limit closes the connection with a reason. Exceeding a request or publication limit rejects
+    only that request or publication.
 
     connections: Maximum open connections per connection point. The hard limit on open files (`ulimit -Hn`) can lower
     it.
@@ -405,8 +413,10 @@ class Durable(Settings, frozen=True):
 
 
 class FoldingSettings(Settings, frozen=True):
-    """Limits on the state of rules (the part of a subscription after `then`). At a limit, the rule emits `full`,
-    and results for unaffected keys stay correct.
+    """Limits on the state that subscription rules keep.
+
+    A rule is the part of a subscription after `then`. At a limit, the rule emits `full`, and results for unaffected
+    keys stay correct.
 
     keys: Maximum keys, such as stations, per subscription.
     client_keys: Maximum keys across all subscriptions of one client.
@@ -433,7 +443,7 @@ class FoldingSettings(Settings, frozen=True):
 
 
 class ChainedCondition(Settings, frozen=True):
-    """A condition whose input is the results of other conditions.
+    """A named rule (condition) that takes the results of other named rules as its input.
 
     filter: The filter, followed by `then` and a rule.
     of: The names of the input conditions.
@@ -444,8 +454,10 @@ class ChainedCondition(Settings, frozen=True):
 
 
 class ValidSettings(Settings, frozen=True):
-    """Limits on valid publications (those with `valid_for`), which are retained for later subscribers. Above a limit,
-    they are still delivered but not retained. New values for retained keys may use up to twice the limits.
+    """Limits on retained publications, which are those with `valid_for`.
+
+    Above a limit, they are still delivered but not retained for later subscribers. New values for retained keys may use
+    up to twice the limits.
 
     publications: Maximum retained publications per connection point.
     bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes.
@@ -623,7 +635,10 @@ SHIPPED_OUTLINES = ("madrid", "laro")
 """Values of `web.outline` that name a bundled map instead of a file."""
 
 LOCAL_OUTPUT = OutputSettings(path="output", retention_age_s=7 * 86_400)
-"""The settings for the log of matched publications when there is no configuration file, as in configs/local.yaml."""
+"""The output log settings that apply when there is no configuration file.
+
+They are the same as in configs/local.yaml.
+"""
 
 
 class Config(Settings, frozen=True):
