@@ -55,7 +55,10 @@ class Definitions(Message, frozen=True, array_like=True, tag=110, gc=False):
 
 
 class DefinitionsInForce(Message, frozen=True, array_like=True, tag=111, gc=False):
-    """Connection point to coordinator: this condition list is applied, and removed conditions' results are deleted."""
+    """Connection point to coordinator: this version of the condition list has been applied.
+
+    The results of removed conditions have been deleted as well.
+    """
 
     version: int
 
@@ -67,7 +70,10 @@ class StartCondition(Message, frozen=True, array_like=True, tag=112, gc=False):
 
 
 class ConditionReport(Message, frozen=True, array_like=True, tag=113, gc=False):
-    """Connection point to coordinator: a condition's state has changed. Repeated until the condition list shows it."""
+    """Connection point to coordinator: a condition is now running, has failed, or has lost its state.
+
+    Repeated until the coordinator's condition list reflects the change.
+    """
 
     name: str
     generation: int
@@ -82,11 +88,17 @@ class ConditionRequest(Message, frozen=True, array_like=True, tag=114, gc=False)
     number: int
     """The request id, echoed in the reply. 0 requests no reply."""
     action: Literal["define", "replace", "remove", "list", "renew", "retire"]
-    """`renew` keeps a rule shared by subscribers from expiring, and recreates it if the full definition is given."""
+    """The requested operation.
+
+    `renew` keeps a rule shared by subscribers from expiring, and recreates it if the full definition is given.
+    """
     definition: Definition
     """The condition to act on, with the requester's user and role. For `remove`, only its name is needed."""
     device: Device = msgspec.field(default_factory=dict)
-    """For `retire`: the device whose state is deleted, in all rules if the definition has no name."""
+    """The device whose rule state a `retire` request deletes.
+
+    If `definition` has no name, the state is deleted in all rules.
+    """
 
 
 class ConditionAnswer(Message, frozen=True, array_like=True, tag=115, gc=False):

@@ -95,8 +95,9 @@ class Tick(NamedTuple):
 
     now_ms: int
     stalled_ms: int = 0
-    """How long the process has just been unable to handle events, if that was unusually long. Such a tick precedes
-    the input that arrived meanwhile.
+    """How long the process was stalled just before this tick, or 0 if there was no unusual delay.
+
+    A tick that reports a stall precedes the input that arrived during the stall.
     """
 
 
@@ -104,7 +105,10 @@ class Drained(NamedTuple):
     """No more input is pending, so the state machine should flush its batches."""
 
     rested: bool = True
-    """Whether the pause that the state machine requested between steps of background work has elapsed."""
+    """Whether background work may continue.
+
+    False during a pause that the state machine requested with `Again.rest`.
+    """
 
 
 class Flushed(NamedTuple):
@@ -134,13 +138,19 @@ class Stored(NamedTuple):
 
 
 class DiskFull(NamedTuple):
-    """A database write started waiting for disk space (True), or completed after waiting (False)."""
+    """The disk has become full (True), or has space again (False).
+
+    Reported when a database write starts waiting for space, and when that write completes.
+    """
 
     is_full: bool
 
 
 class NotStored(NamedTuple):
-    """The write to the matched output with this number failed because the disk is full. Later ones may succeed."""
+    """A write to the output log failed because the disk is full.
+
+    `number` is that of the AppendOutput instruction. Later writes may succeed.
+    """
 
     number: int
     rows: int

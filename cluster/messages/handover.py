@@ -9,7 +9,10 @@ import msgspec
 
 
 class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=7, gc=False):
-    """Step 1 of a session migration: open its subscriptions at the receiver, so that both sides get notifications."""
+    """Step 1 of a session migration: asks the receiver to open the session's subscriptions.
+
+    Both connection points then get the session's notifications.
+    """
 
     handover: int
     """The sender's id for this migration attempt."""
@@ -17,7 +20,7 @@ class BringSession(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
     frozen: bool
     """Whether the sender has stopped accepting notifications for the session."""
     after: int
-    """The receiving connection point numbers the session's new notifications from just after this queue position."""
+    """The queue position after which the receiver appends the session's new notifications."""
     subscriptions: list[tuple[int, str, str, bytes]]
     """(number, filter text, slow-consumer policy, encoded filter) of each subscription."""
     context: dict[str, bool | int | float | str] = {}
@@ -64,7 +67,10 @@ class KeepSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
 
 
 class HandFolds(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
-    """The state of a migrating client's rules, sent from its old session `former` to its new session `successor`."""
+    """Transfers the state of a migrating client's subscription rules to its new session.
+
+    `former` is the old session, and `successor` the new one.
+    """
 
     former: int
     successor: int

@@ -19,7 +19,10 @@ SESSION_BITS = 32
 """Bits of a client key that hold the session number. The connection point's slot is in the higher bits."""
 SESSION_MASK = (1 << SESSION_BITS) - 1
 NUMBER_BITS = 40
-"""Bits of a request id that hold a process's own counter. The process's start number is in the higher bits."""
+"""The number of low bits in a request id that hold a per-process counter.
+
+The higher bits hold the process's incarnation number.
+"""
 
 CONNECTION_POINT = "connection_point"
 ACCESS_POINT = "access_point"

@@ -83,10 +83,16 @@ class RestAccepting(NamedTuple):
 
 
 class Again(NamedTuple):
-    """Call the state machine again, with a Drained event, after pending events, because it has unfinished work."""
+    """Schedule another call of the state machine, which has unfinished work.
+
+    The call is a Drained event, and follows the events that are already pending.
+    """
 
     rest: bool = False
-    """Whether to first pause for as long as the last call took, which limits background work to half a core."""
+    """Whether to pause before the next call, to limit background work to half a core.
+
+    The pause is as long as the last call took.
+    """
 
 
 class Disconnect(NamedTuple):
@@ -105,9 +111,9 @@ class Spawn(NamedTuple):
     peer: Peer
     incarnation: int
     client_address: str = ""
-    """For a restarted connection point, its previous `host:port`, then a space and its MQTT address if it had one.
+    """The client addresses that a restarted connection point should listen on again.
 
-    Empty allows any address.
+    The format is `host:port`, then a space and the MQTT address if there was one. Empty allows any address.
     """
 
 
@@ -172,7 +178,10 @@ class SealOutput(NamedTuple):
 
 
 class AdoptOutput(NamedTuple):
-    """Commit the rows left in the logs of exit points not listed in `slots`, unless a process still writes there."""
+    """Commit the rows that removed exit points left in their output logs.
+
+    `slots` lists the current exit points. Logs that a process still writes to are skipped.
+    """
 
     slots: tuple[int, ...]
 

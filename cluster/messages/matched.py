@@ -25,16 +25,22 @@ class MatchedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first_sequence: int
     count: int
     skipped: int
-    """The number of leading publications that are duplicates, and so have no rows in this record."""
+    """The number of duplicate publications at the start of the run, which are not stored."""
     time_us: int
     published_us: int
     since: int = 0
-    """The start of the unmatched, and so unrecorded, sequence numbers just before `first_sequence`. 0 if unknown."""
+    """The first sequence number of the gap before this run, or 0 if unknown.
+
+    The publications in the gap, which ends just before `first_sequence`, matched nothing and were not recorded.
+    """
     settled: int = 0
 
 
 class Matched(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One record of the on-disk output: a batch's publications and matches. `rows` counts the publications stored."""
+    """An output log record with one batch of publications and their matches.
+
+    `rows` is the number of publications stored.
+    """
 
     epoch: int
     rows: int

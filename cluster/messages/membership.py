@@ -83,7 +83,10 @@ class Emptied(Message, frozen=True, array_like=True, tag=63, gc=False):
 
 
 class ClientsMoved(Message, frozen=True, array_like=True, tag=66, gc=False):
-    """Connection point to coordinator: a client has resubscribed elsewhere and awaits its in-flight notifications."""
+    """Connection point to coordinator: a client has migrated to another connection point.
+
+    The client has resubscribed there, and waits for the notifications still in flight to the sender.
+    """
 
     number: int
 

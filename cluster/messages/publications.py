@@ -53,12 +53,15 @@ class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc
     epoch: int
     expect: list[int]
     sequence: int
-    """The number of the batch's first publication. Each access point process numbers publications without gaps."""
+    """The sequence number of the batch's first publication.
+
+    Each access point process numbers its publications without gaps.
+    """
     runs: list[Run]
     exit_points: list[int]
-    """For each entry of `runs` (one publisher's publications), the slot of the exit point that gets its results."""
+    """The destination exit point for each entry of `runs`, as a slot number."""
     exit_sequences: list[int]
-    """For each entry of `runs`, its first publication's number. The exit point restores the order by these numbers."""
+    """The starting sequence number of each entry of `runs`, which the exit point uses to restore the order."""
     lengths: bytes
     payload: bytes
     copy: int = 0
@@ -66,16 +69,20 @@ class Batch(Message, frozen=True, array_like=True, omit_defaults=True, tag=2, gc
 
 
 class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, gc=False):
-    """Matcher to exit point: the matches for those publications of a batch that this exit point is responsible for.
+    """Matcher to exit point: the match results for a batch of publications.
 
-    It is sent even without matches, because it advances the matcher's watermark for the access point.
+    It covers only the publications that this exit point is responsible for. It is sent even without matches, because it
+    advances the matcher's watermark for the access point.
     """
 
     epoch: int
     expect: list[int]
     access_point: int
     sequence: int
-    """The first publication's number in the gapless sequence from its access point to this exit point."""
+    """The sequence number of the first publication.
+
+    Publications are numbered without gaps for each pair of access point and exit point.
+    """
     runs: list[Run]
     rejected: list[tuple[int, str]]
     """(index, reason) of malformed publications. All matchers report the same ones."""
@@ -105,7 +112,10 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     runs: list[tuple[str, int, int, int]]
     """(publisher, instance, time_us, delivery id) of each run of consecutive publications. The reply echoes the id."""
     run: bytes
-    """uint32 per publication: an index into `runs`. Some publications may be only for other connection points."""
+    """uint32 per publication: the index of its entry in `runs`.
+
+    Some of the publications may have recipients only at other connection points.
+    """
     sequence: bytes
     """uint64 per publication: the publisher's sequence number."""
     lengths: bytes
@@ -122,7 +132,7 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     numbers: bytes
     """uint32 per match: the client's subscription number."""
     can_wait: bool = False
-    """Whether no publisher is waiting for these acknowledgements, so that the reply may wait for the next tick."""
+    """Whether the reply may be delayed until the next tick, because no publisher is waiting for it."""
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):
@@ -139,7 +149,7 @@ class Acknowledge(Message, frozen=True, array_like=True, tag=6, gc=False):
     outcomes: list[tuple[int, int, int]]
     """Per acknowledgement: the numbers of matched, malformed and duplicate publications."""
     since: int
-    """The view number (epoch) at the exit point's start or last crash recovery, to detect stale acknowledgements.
+    """The epoch in which the exit point last started or recovered, used to detect stale acknowledgements.
 
     A connection point ignores acknowledgements older than its own last Recover, because it retransmits those
     publications. Otherwise a client could subscribe after an acknowledgement and still receive the publication.
@@ -147,7 +157,10 @@ class Acknowledge(Message, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class NameClients(Message, frozen=True, array_like=True, tag=11, gc=False):
-    """Connection point to exit points: the ids of subscribing clients, because output rows store only client keys."""
+    """Connection point to exit points: the client ids that belong to numeric client keys.
+
+    Sent for subscribing clients, because output rows store only the keys.
+    """
 
     names: list[tuple[int, str]]
     """(client key, client id) pairs."""

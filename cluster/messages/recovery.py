@@ -39,15 +39,20 @@ class Rebuild(Message, frozen=True, array_like=True, tag=71, gc=False):
 
 
 class Rebuilt(Message, frozen=True, array_like=True, tag=72, gc=False):
-    """Reply to the Rebuild message after a crash: the matchers have the sending connection point's subscriptions again,
-    or the sending exit point has read its matched output.
+    """Connection point or exit point to coordinator: the state lost in a crash has been restored.
+
+    The reply to Rebuild. From a connection point, it means that the matchers have its subscriptions again. From an exit
+    point, it means that it has read its matched output.
     """
 
     epoch: int
 
 
 class Renew(Message, frozen=True, array_like=True, tag=73, gc=False):
-    """Connection point to access point, after a crash recovery: ignore what I sent before this, as I will resend it."""
+    """Connection point to access point: discard the sender's earlier messages.
+
+    Sent after a crash recovery. The connection point then resends them.
+    """
 
     epoch: int
 

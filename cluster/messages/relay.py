@@ -12,7 +12,10 @@ from cluster.messages.valid import AboutValid
 
 
 class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=50, gc=False):
-    """A notice for the subscribers of the shared rule `name`. The other fields are those of the Skipped frame."""
+    """Tells the subscribers of a shared rule that the rule has skipped some input.
+
+    `name` identifies the rule. The other fields are those of the Skipped frame.
+    """
 
     name: str
     reason: str
@@ -33,7 +36,7 @@ class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
     receiver: int
     receiver_incarnation: int
     is_bulk: bool
-    """Whether the segment is in the stream for bulk data, rather than the one for other messages."""
+    """Whether the segment belongs to the bulk data stream, which is separate from the stream for other messages."""
     acknowledged: int
     """The number of segments that the sender has received in the opposite direction."""
     number: int
@@ -42,4 +45,7 @@ class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):
     is_last: bool
     """Whether the segment completes its message."""
     missing: int = 0
-    """How many segments from number `acknowledged` on are missing, given that a later one has arrived."""
+    """The number of segments that the sender is missing, starting at number `acknowledged`.
+
+    Segments count as missing once a later one has arrived.
+    """

@@ -29,7 +29,10 @@ class Report(Message, frozen=True, array_like=True, tag=92, gc=False):
     busiest: list[tuple[int, int]] = msgspec.field(default_factory=list)
     """Matchers only: (subscription, share of matches in parts per million) of the busiest subscriptions."""
     node: tuple[int, int] | None = None
-    """(busy microseconds, core count) of the CPU cores that this process may use, counting all processes; or None."""
+    """The machine's CPU usage as (busy microseconds, number of cores), or None.
+
+    It covers the cores that this process may use, and includes the work of all processes on them.
+    """
 
 
 ReportMessage = Heartbeat | Report

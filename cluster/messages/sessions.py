@@ -36,11 +36,17 @@ class DurableHomes(Message, frozen=True, array_like=True, tag=80, gc=False):
 
     client_ids: list[str]
     asked: list[str]
-    """Clients whose session this connection point is looking up, and for which it may be about to create one."""
+    """The clients with a pending session lookup at this connection point.
+
+    The connection point may be about to create their sessions.
+    """
 
 
 class FindHome(Message, frozen=True, array_like=True, tag=81, gc=False):
-    """Ask the coordinator which connection point stores a client's durable session. If none does, the sender will."""
+    """Ask the coordinator which connection point stores a client's durable session.
+
+    If there is no such session, the sender is chosen to store it.
+    """
 
     client_id: str
     connection: int
@@ -77,9 +83,10 @@ class ClientBegan(Message, frozen=True, array_like=True, tag=97, gc=False):
 
 
 class TakeoverBarrier(Message, frozen=True, array_like=True, tag=98, gc=False):
-    """Follows an MQTT login, and returns to its sender when the client's older connections have published their wills.
+    """A barrier that waits for an MQTT client's older connections to publish their wills after a takeover.
 
-    The coordinator routes the barrier through each other connection point that has a session of the client.
+    It follows the login, and returns to its sender when the wills are published. The coordinator routes the barrier
+    through each other connection point that has a session of the client.
     """
 
     client_id: str

@@ -19,9 +19,12 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A 64-bit hash of the client id."""
     is_connected: bool
     result_filter: str = ""
-    """The member's own filter if it can match results published by conditions (named rules), otherwise ""."""
+    """The member's filter if it can match the results of named rules, otherwise ""."""
     result_grant: tuple[str, bytes] | None = None
-    """With a `result_filter`, the condition results that the client may receive (`Permission.result_grant`)."""
+    """The results of named rules that the client may receive; see `Permission.result_grant`.
+
+    Only used together with `result_filter`.
+    """
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
@@ -66,7 +69,7 @@ class Changed(Message, frozen=True, array_like=True, tag=10, gc=False):
 
     changes: list[int]
     since: int
-    """The view number (epoch) at the access point's start or last crash recovery, to detect stale confirmations.
+    """The epoch in which the access point last started or recovered, used to detect stale confirmations.
 
     A later Recover invalidates this message: a confirming matcher may have failed, so the changes are resent.
     """

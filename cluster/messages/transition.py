@@ -43,11 +43,17 @@ class Begin(Message, frozen=True, array_like=True, tag=42, gc=False):
 
     epoch: int
     park: bool
-    """Whether access points pause subscription changes, and traffic for the new view, until the view change ends."""
+    """Whether access points hold back traffic until the view change ends.
+
+    This applies to subscription changes, and to traffic for the new view.
+    """
 
 
 class Mark(Message, frozen=True, array_like=True, tag=43, gc=False):
-    """Access point to all matchers: from here on, a moving subscription's changes go to its old and new matcher."""
+    """Access point to all matchers: marks the start of a subscription migration.
+
+    From here on, changes to a migrating subscription go to both its old and its new matcher.
+    """
 
     epoch: int
 
@@ -61,15 +67,19 @@ class GroupCopy(Message, frozen=True, array_like=True, tag=44, gc=False):
 
 
 class GroupsTaken(Message, frozen=True, array_like=True, tag=45, gc=False):
-    """Receiving matcher to sending one: this many more subscriptions are indexed, so as many again may be sent."""
+    """Target matcher to source matcher: flow control credit for a subscription migration.
+
+    The target has indexed `entries` more subscriptions, so the source may send that many more.
+    """
 
     epoch: int
     entries: int
 
 
 class GroupsEnd(Message, frozen=True, array_like=True, tag=46, gc=False):
-    """Sending matcher to receiving one: all moving subscriptions are sent. Includes a count and a checksum per key
-    group for verification.
+    """Source matcher to target matcher: all migrating subscriptions have been sent.
+
+    Includes a count and a checksum per key group for verification.
     """
 
     epoch: int
@@ -113,11 +123,17 @@ class Switch(Message, frozen=True, array_like=True, tag=50, gc=False):
 
     epoch: int
     ends: list[tuple[int, int]]
-    """From an access point: for each exit point, (slot, number after the last publication sent under the old view)."""
+    """Where the old view's publications end, as (exit point slot, next sequence number) pairs.
+
+    Set only by access points.
+    """
 
 
 class StreamEnd(Message, frozen=True, array_like=True, tag=51, gc=False):
-    """Matcher to exit point: this access point's results under cluster view `epoch` end just before `sequence`."""
+    """Matcher to exit point: marks the end of one access point's results for the old cluster view.
+
+    `epoch` is that view, and `sequence` is the number after its last publication.
+    """
 
     epoch: int
     access_point: int
@@ -143,7 +159,7 @@ class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     instance: int
     released: int
     pending: int
-    """The number of the publisher's runs (groups of publications) that are sent on but not yet acknowledged."""
+    """The number of this publisher's publication batches (runs) that are forwarded but not yet acknowledged."""
     covered: int = -1
     refused: bytes = b""
     first: int = 1
@@ -158,7 +174,10 @@ class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):
 
 
 class PublisherSettled(Message, frozen=True, array_like=True, tag=55, gc=False):
-    """Old exit point to new one: a moved publisher's next `runs` groups of publications can be acknowledged."""
+    """Old exit point to new one: more publications of a migrated publisher can be acknowledged.
+
+    `runs` is the number of groups of consecutive publications, taken in order.
+    """
 
     epoch: int
     publisher: str
@@ -189,7 +208,10 @@ class Abort(Message, frozen=True, array_like=True, tag=58, gc=False):
 
 
 class Settled(Message, frozen=True, array_like=True, tag=59, gc=False):
-    """Broker process to coordinator: it has finished the view change, by discarding the old or the aborted view."""
+    """Broker process to coordinator: the view change is finished here.
+
+    The process has discarded the old view after a commit, or the proposed view after an abort.
+    """
 
     epoch: int
 

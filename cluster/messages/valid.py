@@ -20,7 +20,10 @@ class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     left_ms: int | None
     """The remaining lifetime. None means until it is withdrawn."""
     settled: bool
-    """Whether this publication and its publisher's earlier ones are acknowledged, so that none is still in flight."""
+    """Whether this publication and all earlier ones from its publisher have been acknowledged.
+
+    If so, none of them is still in flight.
+    """
     payload: bytes
     key: str = ""
     """The key under which it is retained, or "". Of two publications with the same key, the higher `version` wins."""
@@ -45,7 +48,10 @@ class FoundValid(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """The cursor for the next page, unless `ended` is set."""
     ended: bool
     floor: int = 0
-    """If a retained publication of the sender has a version below this, older ones with its key are already deleted."""
+    """The version below which the sender's retained publications need no check for older duplicates.
+
+    If one of them has a lower version, all older publications with its key are already deleted.
+    """
 
 
 class ValidSearches(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=60, gc=False):
@@ -68,7 +74,10 @@ class WithdrawnValid(msgspec.Struct, frozen=True, array_like=True, tag_field="co
 
     query: int
     instances: list[int]
-    """The publisher instances whose publication was withdrawn: those requested, or all that the sender knew."""
+    """The publisher instances whose publication was withdrawn.
+
+    If the request named no instances, these are all that the sender knew.
+    """
 
 
 class TakeValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=5, gc=False):
@@ -102,19 +111,26 @@ class FindKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
     keys: list[str]
     payloads: bool
     places: list[tuple[str, int, int]] = []
-    """Per key, the (publisher, instance, sequence) of the publication that the asker wants to retain, if any."""
+    """For each key, the id of the publication that the sender wants to retain under it.
+
+    An id is (publisher, instance, sequence). The list may be empty.
+    """
 
 
 class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=16, gc=False):
-    """The retained publications found for the keys in a FindKeys query. `version` is at least the highest version of a
-    retained publication that the sender knows.
+    """The reply to FindKeys, with the publications that are retained under the requested keys.
+
+    `version` is at least the highest version of a retained publication that the sender knows.
     """
 
     query: int
     version: int
     holders: list[tuple[str, KeyHolder]]
     contested: list[str] = []
-    """The requested keys under which the replier is itself about to retain a newer publication of that publisher."""
+    """The requested keys that conflict with a pending write at the replying connection point.
+
+    Under these keys, it is about to retain a newer publication from the same publisher.
+    """
 
 
 class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):
@@ -126,7 +142,10 @@ class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="cont
 
 
 class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=18, gc=False):
-    """Confirms that retained publications were replaced, except under the keys in `higher`, which have newer ones."""
+    """Confirms that the retained publications named in a ReplaceValid message were replaced.
+
+    `higher` lists the exceptions: keys that already hold a newer publication.
+    """
 
     query: int
     higher: list[tuple[str, KeyHolder]]
