@@ -33,7 +33,9 @@ class ReceivedNotification(NamedTuple):
 def columns_of(
     frame: Notify,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...]]:
-    """Return each notification's publisher header (`Run`), sequence number, payload size and number of matches.
+    """Decode the per-notification metadata of a Notify frame.
+
+    Returns four parallel sequences: publisher headers, sequence numbers, payload sizes and match counts.
 
     Raises:
         CodecError: The columns are inconsistent.

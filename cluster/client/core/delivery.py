@@ -86,31 +86,42 @@ class Delivery:
         self.positions: Positions | None = None
         """The acknowledgement state of a durable session, or None in other sessions."""
         self.left_behind: Inbox | None = None
-        """The queue for durable subscriptions that an earlier program opened and this one has not resumed yet."""
+        """The queue for restored subscriptions that the application has not resumed yet.
+
+        An earlier run of the application opened them in the same durable session.
+        """
         self.failures: dict[int, KittiwakeError] = {}
-        """Why the broker ended subscriptions of an earlier program before this one resumed them, by number."""
+        """The errors of restored subscriptions that failed before the application resumed them, by number."""
         self._inboxes: dict[int, Inbox] = {}
         self._stray: set[int] = set()
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
         self._detached: list[Inbox] = []
         """The queues of ended streams that still hold unread notifications."""
         self._stale = True
-        """Whether the routing caches (`_alone`, `_alone_numbers`, `_keys`) are outdated. They are rebuilt lazily,
-        because thousands of subscriptions can open at once.
+        """Whether the routing caches must be rebuilt.
+
+        The caches are `_alone`, `_alone_numbers` and `_keys`. They are rebuilt lazily, because thousands of
+        subscriptions can open at once.
         """
         self._alone: Inbox | None = None
         self._alone_numbers: tuple[int, ...] | None = None
         self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
-        """Routing cache: encoded subscription numbers -> (their ids, their queues, how many are flow-controlled)."""
+        """A cache of the destination queues for each set of matching subscriptions.
+
+        Maps encoded subscription numbers to (their ids, their queues, the number of flow-controlled queues).
+        """
         self.set_aside_any = False
         self._heavy = False
         self._received_before = 0
-        """The count of received notifications at the last size check (`weigh`), to detect that none arrived since."""
+        """The value of `received` at the previous call of `weigh`."""
 
     # Inboxes
 
     def open(self, number: int, inbox: Inbox, *, valid: bool = False) -> None:
-        """Route subscription `number` to the inbox. With `valid`, also deduplicate its retained publications."""
+        """Route a subscription's notifications to the inbox.
+
+        With `valid`, the retained publications that it receives are deduplicated too.
+        """
         if valid:
             self._served[number] = Served()
         self._inboxes[number] = inbox
@@ -118,7 +129,10 @@ class Delivery:
         self._stale = True
 
     def follow_context(self, number: int) -> None:
-        """Deduplicate this subscription's notifications one by one, because its filter uses `$name` variables."""
+        """Enable per-notification deduplication for a subscription whose filter has variables.
+
+        This only affects subscriptions that request retained publications.
+        """
         if number in self._served:
             self._served_in_context.numbers.add(number)
 
@@ -201,7 +215,10 @@ class Delivery:
 
     @property
     def inboxes(self) -> list[Inbox]:
-        """The queues of all streams, plus that of an earlier program's subscriptions if it is being emptied."""
+        """The notification queues of all streams.
+
+        `left_behind` is included while its notifications are being returned to the broker.
+        """
         inboxes = dict.fromkeys(self._inboxes.values())
         if self.left_behind is not None and self.left_behind.returned is not None:
             inboxes[self.left_behind] = None
@@ -228,7 +245,7 @@ class Delivery:
         return self._heavy or 2 * self._unread_count >= self.window
 
     def weigh(self, flight_bytes: int) -> None:
-        """Determine whether unread notifications use at least half of the byte limit `flight_bytes`.
+        """Check whether unread notifications fill at least half of the receive window's byte limit.
 
         Summing their sizes is slow, so it is done only if nothing has arrived since the last call.
         """
@@ -255,7 +272,9 @@ class Delivery:
     # Credit
 
     def took(self, notification: Notification, *, again: bool = False) -> None:
-        """Record that one stream has passed the notification to the application. `Stream.__anext__` inlines this.
+        """Record that the application has consumed a notification from one stream.
+
+        `Stream.__anext__` inlines this.
 
         Args:
             again: Whether it was discarded unread, so that a durable session must redeliver it.

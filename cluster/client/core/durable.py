@@ -25,7 +25,10 @@ class DurableInboxes:
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
-        """Resumed subscriptions, as (new queue, numbers), whose backlog is still being handed back to the broker."""
+        """Resumed subscriptions that are waiting for their backlog to be returned to the broker.
+
+        Each entry is (new queue, subscription numbers).
+        """
 
     def session_began(self, positions: Positions) -> None:
         """Start a new durable session, in which every stream takes part in flow control again."""
@@ -64,7 +67,10 @@ class DurableInboxes:
                 self.given_back(heir)
 
     def keep_returned(self, inboxes: Iterable[Inbox]) -> None:
-        """Requeue notifications that were being returned to the broker, after a refusal or a change of session."""
+        """Cancel returning unread notifications to the broker, and put them back in their queues.
+
+        This happens when the broker refuses the request or the session changes.
+        """
         for inbox in inboxes:
             if inbox.returned is not None:
                 inbox.queue.extendleft(reversed(inbox.returned))
@@ -77,14 +83,17 @@ class DurableInboxes:
                 self._hand_on(former, numbers, heir)
 
     def leave_behind(self, numbers: Iterable[int]) -> None:
-        """Route an earlier program's subscriptions to a shared queue (`left_behind`) until this one resumes them."""
+        """Park the subscriptions of a restored session until the application resumes them.
+
+        Meanwhile their notifications collect in one queue, `Delivery.left_behind`.
+        """
         if self._delivery.left_behind is None:
             self._delivery.left_behind = Inbox()
         for number in numbers:
             self._delivery.open(number, self._delivery.left_behind)
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
-        """Resume an earlier program's subscriptions: move them and their queued notifications to this inbox."""
+        """Attach restored subscriptions to this inbox, along with their queued notifications."""
         former = self._delivery.left_behind
         assert former is not None, "nothing was left behind"
         for number in numbers:

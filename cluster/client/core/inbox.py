@@ -9,7 +9,10 @@ from cluster.errors import KittiwakeError, PolicyError
 from cluster.language.queue_policy import BLOCK, DISCONNECT, DROP_NEWEST, DROP_OLDEST, LATEST_PER_KEY, policy_of
 
 UNREAD = "unread"
-"""The reason recorded when notifications are dropped because a stream with the policy `block` is never read."""
+"""The drop reason for notifications that overflow a stream that nobody reads.
+
+It applies to streams with the policy `block`.
+"""
 
 
 class Inbox:
@@ -69,7 +72,10 @@ class Inbox:
         return self.policy not in (BLOCK, DISCONNECT)
 
     def shed(self, most: int, totals: Counter[str]) -> None:
-        """Trim an unread stream's queue to `most` notifications if its policy allows. Add the drops to `totals`."""
+        """Drop notifications until at most `most` are queued, if the overflow policy allows it.
+
+        The drops are added to `totals`, by reason.
+        """
         queue = self.queue
         if len(queue) <= most or not (self.lossy or self.overflows):
             return

@@ -163,7 +163,11 @@ class FormerSession:
         return touched
 
     def disconnected(self) -> None:
-        """Handle the loss of the new connection. Its buffered notifications are kept, but no longer use credit."""
+        """Handle the loss of the new connection during a migration.
+
+        Its buffered notifications are kept, but no longer use credit. Buffered rule results and retained publications
+        are discarded.
+        """
         self._held_results.clear()  # the rules restart on the next connection
         self._held_valid.clear()  # the next connection receives them again
         self._held = {key: one._replace(counted=False) for key, one in self._held.items()}

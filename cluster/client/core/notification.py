@@ -33,15 +33,24 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     _numbers: bytes | tuple[int, ...]
     """The matching subscription ids, as received (uint32 column) or decoded and sorted."""
     _holders: int
-    """How many streams have yet to consume this notification. At 0 or below, it uses no flow control credit."""
+    """The number of streams that have yet to consume this notification.
+
+    At 0 or below, the notification uses no flow control credit.
+    """
     _decoded: dict[str, Value] | None = None
     position: int = 0
     """The notification's permanent position in a durable session, otherwise 0. Positions increase but can have gaps."""
     redelivered: bool = False
-    """Whether it may already have been delivered, to this program or an earlier one, without an acknowledgement."""
+    """Whether this notification may have been delivered before.
+
+    The earlier delivery, possibly to a previous run of the application, was not acknowledged.
+    """
     _positions: Positions | None = None
     initial: bool = False
-    """Whether this is initial state (a retained publication, or a reply to `Subscription.current`) rather than live."""
+    """Whether this notification reports existing state rather than a live event.
+
+    This is true for retained publications and for replies to `Subscription.current`.
+    """
 
     _facts: Facts | None = None
     _content: Content | None = None
@@ -99,7 +108,10 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def instance(self) -> int:
-        """Distinguishes runs of the publisher. (publisher, instance, sequence) identifies a publication permanently."""
+        """A number that distinguishes restarts of the same publisher.
+
+        (publisher, instance, sequence) identifies a publication permanently.
+        """
         return self._run[1]
 
     @property
@@ -141,7 +153,10 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def per(self) -> Value | tuple[Value, ...]:
-        """The key of this result: the value of the attribute that the rule groups by (`per`), a tuple, or None."""
+        """The grouping key of a rule's result, or None if there is none.
+
+        It is the value of the rule's `per` attribute, or a tuple if the rule groups by several attributes.
+        """
         key = None if self._rule_facts is None else self._rule_facts.key
         if key is None:
             return None
@@ -169,7 +184,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     @property
     def late(self) -> bool:
-        """Whether the reading arrived after the rule's clock had passed its timestamp."""
+        """Whether the reading arrived late, after the rule had already advanced past its timestamp."""
         return self._rule_facts is not None and self._rule_facts.late
 
     async def ack(self, *, upto: bool = False) -> None:

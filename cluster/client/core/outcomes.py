@@ -45,7 +45,10 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class Warned:
-    """The broker warns that a subscription does not receive everything that it asks for, or skips readings."""
+    """A warning from the broker about a subscription.
+
+    The subscription does not receive everything that it asks for, or it skips readings.
+    """
 
     number: int
     warning: str

@@ -149,7 +149,10 @@ class Positions:
             raise copy(self.over)  # a copy, because a re-raised exception accumulates tracebacks
 
     def gone(self, positions: Iterable[int]) -> None:
-        """Remove positions that the broker has dropped and will not redeliver, unless they are still queued."""
+        """Stop tracking notifications that the broker has dropped and will not redeliver.
+
+        Those still queued in the client stay tracked.
+        """
         for position in positions:
             if self._outstanding.get(position) != "queued":
                 self._remove(position)

@@ -70,9 +70,10 @@ SERVER_FRAME_BYTES_MAX = 64 * 1024 * 1024
 """The frame size limit. It also detects text protocols: any four ASCII letters, read as a length, exceed it."""
 SILENT_TICKS_MAX = 3
 LOGIN_RETRIES = 20
-"""Consecutive refused logins that a previously authenticated client retries (about 75 s with the default backoff).
+"""How many times in a row a reconnecting client retries a refused login.
 
-The broker may not have the issuer's new key yet, or may have locked the user out temporarily.
+This applies only to a client that has logged in before, and takes about 75 s with the default backoff. The broker may
+not have the issuer's new key yet, or may have locked the user out temporarily.
 """
 
 State = Literal["no connection", "greeting", "open", "leaving", "ended"]
@@ -82,7 +83,10 @@ _MOVE_OVER = {is_whole: encode_frame(MoveOver(is_whole)) for is_whole in (False,
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """A durable session's options. A limit of 0 lets the broker choose. With `manual`, the program acknowledges."""
+    """The options of a durable session.
+
+    A limit of 0 lets the broker choose. With `manual`, the application must acknowledge each notification itself.
+    """
 
     expires_s: int = 0
     max_deliver: int = 0
@@ -125,7 +129,10 @@ class ClientProtocol:
         self.sessions = 0
         """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
         self.left_behind: dict[int, tuple[str, str]] = {}
-        """An earlier program's subscriptions that this one has not resumed, as number -> (filter, policy)."""
+        """The subscriptions of a restored session that the application has not resumed yet.
+
+        Maps each subscription number to (filter, policy).
+        """
         self._session: int | None = None
         self._greeted: Welcome | None = None  # a Welcome whose Held frames are still arriving
         self._listed: list[tuple[int, str, str]] = []
@@ -137,7 +144,7 @@ class ClientProtocol:
         self._sent_set_aside = False
         """Whether the client has ever asked the broker to pause unread subscriptions (a SetAside request)."""
         self._read_since = False
-        """Whether a stream that was paused as unread is being read again, and the broker has yet to be informed."""
+        """Whether the broker must be told that a paused stream is being read again."""
         self.positions_changed: Callable[[], None] = lambda: None
         """Called when the application acknowledges or refuses a notification."""
         self.former: FormerSession | None = None
@@ -339,7 +346,10 @@ class ClientProtocol:
         return Ended(bye.code, reason, again, bye.address)
 
     def _greet(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
-        """Handle the login reply (Welcome), and the Held frames that list an earlier program's subscriptions."""
+        """Handle a frame of the broker's login reply.
+
+        The reply is a Welcome frame, followed by any Held frames, which list the durable session's subscriptions.
+        """
         if self._greeted is None:
             if not isinstance(frame, Welcome):
                 raise CodecError(f"{type(frame).__name__} came in place of Welcome")
@@ -395,7 +405,10 @@ class ClientProtocol:
     # Unread streams
 
     def set_aside_unread(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Find and return unread streams, and stop them from filling the shared receive window; see `Unread.look`."""
+        """Pause the streams that the application is not reading, and return their inboxes.
+
+        This stops them from filling the receive window that all streams share; see `Unread.look`.
+        """
         unread = self._unread.look(waiting)
         if self.delivery.positions is not None and self.sets_aside:
             for inbox in unread:
@@ -412,7 +425,10 @@ class ClientProtocol:
         self._read_since = self.delivery.positions is not None
 
     def open_wide(self, wide: Inbox) -> None:
-        """Route all notifications to the client-wide stream's inbox, and resume every stream paused as unread."""
+        """Redirect all notifications to a single inbox, that of `Client.notifications`.
+
+        Streams that were paused because nobody read them are resumed.
+        """
         for inbox in self.delivery.inboxes:
             if inbox.aside:
                 self.read_again(inbox)
@@ -436,7 +452,7 @@ class ClientProtocol:
         self._read_since = bool(read)
 
     def _send_set_aside(self, given_back: Collection[Inbox] = ()) -> None:
-        """Ask the broker to pause exactly the subscriptions whose streams are not being read (a SetAside request).
+        """Send the broker the list of subscriptions to pause because nobody is reading them.
 
         Args:
             given_back: Inboxes whose notifications return to the broker, including those that arrive before its reply.

@@ -30,7 +30,9 @@ FRAME_OVERHEAD = 64
 
 
 class Offer:
-    """The encoded publications of one publish call or batch, which enter the flow control window together.
+    """The encoded publications of one publish call or batch.
+
+    They are admitted to the flow control window together.
 
     Attributes:
         first_sequence: The first publication's sequence number, or 0 until the offer is admitted.
@@ -178,7 +180,10 @@ class Publishing:
         return False
 
     def withdraw(self, offer: Offer) -> list[Offer]:
-        """Cancel a publish call (offer) unless it has sequence numbers. Return the waiting offers that now fit."""
+        """Cancel a publish call that is still waiting for room in the publish window.
+
+        A call that already has sequence numbers is not cancelled. Returns the other waiting calls that now fit.
+        """
         if offer.first_sequence == 0:
             offer.withdrawn = True
             offer.packed = ()

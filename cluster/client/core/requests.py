@@ -271,7 +271,10 @@ class Requests:
                 self._send(request)
 
     def resumed(self) -> None:
-        """Record that the durable session survived a reconnect, so resent subscriptions keep their rules' state."""
+        """Record that the broker resumed the durable session after a reconnect.
+
+        Pending requests are then resent as first attempts, so that their subscriptions keep their rule state.
+        """
         for request in self._pending.values():
             request.repeated = False
 
@@ -293,7 +296,10 @@ class Requests:
                     self._send(request)
 
     def disconnected(self) -> None:
-        """Handle a lost connection: drop the resubscribe and pause requests, which the next connection recreates."""
+        """Handle a lost connection.
+
+        Pending requests to resubscribe or to pause are dropped, because the next connection recreates them.
+        """
         self._connected = self._waiting = False
         self._output.clear()
         for id in (*self._restoring, *(one.id for one in self._pending.values() if one.kind == "set aside")):

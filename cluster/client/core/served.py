@@ -38,19 +38,29 @@ class Served:
         return self._given.raise_to(publisher, sequence)
 
     def connecting(self, live: Watermarks) -> None:
-        """Expect retained publications again after a reconnect. `live` has each publisher's last sequence number."""
+        """Prepare for the broker to resend the retained publications after a reconnect.
+
+        `live` holds the last sequence number received from each publisher.
+        """
         self._whole = self.complete
         self.complete = False
         self.came(live)
 
     def came(self, live: Watermarks) -> None:
-        """Remember the last sequence number received from each publisher, to skip retained publications sent again."""
+        """Record each publisher's last received sequence number, for deduplication.
+
+        Retained publications up to that number are then skipped. This applies only if all retained publications had
+        arrived on the previous connection.
+        """
         if self._whole:
             self._live = live
 
 
 class ServedInContext:
-    """Deduplicates notifications for subscriptions that use `$name` variables and request retained publications."""
+    """A duplicate filter for subscriptions whose filters contain variables.
+
+    It is used only for subscriptions that request retained publications.
+    """
 
     def __init__(self) -> None:
         self.numbers: set[int] = set()

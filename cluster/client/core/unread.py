@@ -27,9 +27,15 @@ from cluster.language.queue_policy import DISCONNECT
 QUIET_LOOKS = 5
 """A stream from which nothing is read during this many periodic checks counts as unread."""
 LONG_LOOKS = 100
-"""How many periodic checks a stream may sit idle if it was read before, or if no other stream is being read."""
+"""The longer idle timeout for a stream, in periodic checks.
+
+It applies if the stream has been read before, or if no other stream is being read.
+"""
 FORGOTTEN_LOOKS = 30
-"""For how many periodic checks a full, never-read stream may block publishers while other streams are being read."""
+"""How long a stream that was never read may block publishers, in periodic checks.
+
+It applies when the stream's buffer is full and other streams are being read.
+"""
 
 
 class Unread:
@@ -37,7 +43,9 @@ class Unread:
         self._delivery = delivery
 
     def look(self, waiting: Collection[Inbox]) -> list[Inbox]:
-        """Find and return the streams that nobody reads. Outside a durable session, also take them out of flow control.
+        """Detect the streams that the application is not reading, and return their inboxes.
+
+        Unless the session is durable, they are also excluded from flow control.
 
         Args:
             waiting: The inboxes on which a reader is currently waiting.
@@ -102,7 +110,10 @@ class Unread:
         return not inbox.overflows
 
     def _look_after(self, inbox: Inbox) -> None:
-        """Put an excluded stream back under flow control, if it is being read again or must apply backpressure."""
+        """Re-enable flow control for an idle stream if necessary.
+
+        That is the case once the stream is being read again, or when it must apply backpressure.
+        """
         emptied = inbox.idle == 0 and len(inbox.queue) <= self._delivery.full_window // 4
         if emptied or self._holds(inbox):
             self._delivery.share_again(inbox)
