@@ -54,7 +54,10 @@ class _Stream:
     retransmit_ms: int = 0
     """When to retransmit the last segment."""
     repaired: int = 0
-    """Segments below this number have been retransmitted for a gap since the last timeout."""
+    """The segment number up to which reported gaps have already been retransmitted.
+
+    It is exclusive, and is reset to 0 on a retransmission timeout.
+    """
     received: int = 0
     """The number of the next segment to deliver."""
     early: dict[int, Segment] = field(default_factory=dict)

@@ -12,10 +12,16 @@ from cluster.wire.results import KEY_PREFIX
 
 PUBLISH_US = 20
 PERMIT_US = 6
-"""Cost in microseconds of each publication whose user's role restricts or sets attributes."""
+"""The time to apply a user's permissions to one publication, in microseconds.
+
+It is charged only if the user's role restricts or sets attributes.
+"""
 BIND_US = 16
 BIND_BYTES_PER_US = 10
-"""Applying a role to an MQTT payload costs BIND_US microseconds, plus one for each BIND_BYTES_PER_US bytes."""
+"""The payload bytes per microsecond at which permissions are applied to an MQTT message.
+
+Each message also has a fixed cost of BIND_US microseconds.
+"""
 KEEP_US = 10
 """Cost in microseconds of each publication with `valid_for`."""
 MOVE_US = 5

@@ -21,7 +21,10 @@ from typing import Any, NamedTuple, Protocol
 from cluster.messages import Store
 
 ASIDE = 1 << 62
-"""Notifications of paused subscriptions are stored at positions from here up, far above any normal position."""
+"""The first queue position of the range reserved for paused subscriptions' notifications.
+
+It is far above any normal position.
+"""
 
 # The write operations in a Store instruction. They identify a session by its number, which is never reused.
 
@@ -119,14 +122,20 @@ class Discard(NamedTuple):
 
 
 class DiscardAside(NamedTuple):
-    """Delete the stored notifications of a session's paused subscriptions, in the segments that end by `upto`."""
+    """Delete the notifications stored for a session's paused subscriptions.
+
+    Only segments that end at or before `upto` are deleted.
+    """
 
     session: int
     upto: int
 
 
 class Took(NamedTuple):
-    """Save a publisher's last sequence number whose notifications are on disk, for deduplication after a restart."""
+    """Save a publisher's sequence number, for deduplication after a restart.
+
+    It is the last one whose notifications are on disk.
+    """
 
     publisher: str
     instance: int
@@ -288,7 +297,7 @@ class Journal:
         (self._changed_quietly if can_wait else self._changed)[one] = None
 
     def tick(self) -> None:
-        """Make the next `take` return the changes that were allowed to wait."""
+        """Include the deferred, non-urgent changes in the next batch of disk writes."""
         if self._changed_quietly:
             self._changed |= self._changed_quietly
 

@@ -81,7 +81,10 @@ class Parts:
         client_names = self.client_names = ClientNames(config.output.path is not None)
         drop_reports = DropReports(clock, table, out, counters)
         self.public_conditions: dict[str, Definition] = {}
-        """The named rules (conditions) that may read all publications, by name. Others are private to their definer."""
+        """The definitions of the public conditions, by name.
+
+        A condition is public if it may read all publications. Others are private to the user who defined them.
+        """
         self.answered: deque[int] = deque(maxlen=ANSWERED_KEPT)
         """Request times of recently confirmed subscription changes, in microseconds since 1970, for latency metrics."""
 

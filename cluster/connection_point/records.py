@@ -76,7 +76,7 @@ class Connection:
     publishes_after: int = 0
     """The journal batch that must be on disk before the next Publish is handled."""
     home: int | None = None
-    """The slot of the connection point that stores the client's durable session, if it is another one."""
+    """The slot of the remote connection point that stores the client's durable session, if any."""
     asked: frames.Hello | None = None
     """The client's login frame, while the coordinator is being asked where its durable session is stored."""
     waits: bool = False
@@ -94,7 +94,10 @@ class Connection:
     pongs: int = 0
     """The number of unanswered Pings."""
     pinged: int | None = None
-    """The last sequence reported as acknowledged before the pending Ping. The Pong proves that the client read it."""
+    """The last sequence number acknowledged to the client before the pending Ping.
+
+    The Pong proves that the client has read that acknowledgement.
+    """
 
     @property
     def awaits_login(self) -> bool:
@@ -137,7 +140,10 @@ class ClientPublications:
     reported: int = 0
     """The last sequence sent to the client in an Acknowledged frame."""
     settled: int = 0
-    """The last sequence whose acknowledgement the client has certainly read, and so will not resend."""
+    """The highest sequence number that the client is known to have seen acknowledged.
+
+    The client will not resend publications up to it.
+    """
     awaited: int = 0
     """The last sequence whose acknowledgement must be reported without delay."""
     is_mqtt: bool = False
@@ -166,7 +172,10 @@ class ClientPublications:
     settled_in: int = 0
     """The journal batch that must be on disk before further acknowledgements."""
     claimed_in: int = 0
-    """The number of the last request to replace a retained publication by key. Acknowledgements wait for it."""
+    """The id of the client's latest request to replace a retained publication.
+
+    The client's acknowledgements wait until that request is complete.
+    """
 
 
 class AskedSubscription(NamedTuple):
@@ -197,7 +206,10 @@ class ClientSubscriptions:
     serving: dict[int, Initial] = field(default_factory=dict)
     """The new subscriptions still receiving retained publications. Live notifications wait until none remain."""
     initials: dict[int, Initial] = field(default_factory=dict)
-    """The subscriptions that are receiving retained publications, or may get one of them again as a live match."""
+    """The progress of sending retained publications to each new subscription.
+
+    An entry stays for as long as one of those publications may arrive again as a live match.
+    """
     unanswered: int = 0
     """The number of a durable session's subscription changes that the matchers have not confirmed."""
 
@@ -240,7 +252,10 @@ class Session:
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=list)
-    """Acknowledgements withheld as backpressure while the queue is full: (queue position, [(exit point, token)])."""
+    """The acknowledgements that are withheld from exit points because the queue is full.
+
+    Each entry is (queue position, [(exit point, token)]).
+    """
     stalled_ms: int | None = None
     """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
@@ -249,18 +264,27 @@ class Session:
     knows_folds: bool = False
     knows_shared_rules: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
-    """The arguments of a deferred Welcome frame, sent once the login is on disk and the matchers are up to date."""
+    """The arguments of a login reply that has not been sent yet.
+
+    The Welcome frame waits until the login is on disk and the matchers are up to date.
+    """
     awaits_takeover: bool = False
-    """Whether Welcome is deferred until an MQTT client's older connections have published their wills."""
+    """Whether the login reply is waiting for an MQTT session takeover to finish.
+
+    The client's older connections must publish their wills first.
+    """
     ends_with_connection: bool = False
     """Whether an MQTT client has set a session expiry interval of 0, so that its next connection starts clean."""
     context: dict[str, Scalar] = field(default_factory=dict)
     """The client's values for `$name` variables. Update it in place: rules and `durable` share this dict."""
     context_filters: ContextFilters | None = None
     moved: bool = False
-    """Whether the client has resubscribed at another connection point, and only awaits in-flight notifications here."""
+    """Whether the client has migrated to another connection point.
+
+    It has resubscribed there, and stays connected here only for the notifications still in flight.
+    """
     arrived: bool = False
-    """Whether a client that has migrated elsewhere has had all its in-flight notifications queued here."""
+    """Whether the last in-flight notification for a migrated client has been queued here."""
 
     def __post_init__(self) -> None:
         self.queue = self.outbox
@@ -290,7 +314,10 @@ class Session:
 
     @property
     def folded_under(self) -> str | None:
-        """The receive permission under which the session's rule state was built; None if it never had a rule."""
+        """The user's receive permission at the time when the session's rules built their state.
+
+        None if the session never had a rule.
+        """
         return self.rules.receives if self.durable is None else self.durable.receives
 
     @property

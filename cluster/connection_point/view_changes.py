@@ -109,7 +109,10 @@ class ViewChanges:
             self._out.append(Flush())
 
     def rebuild(self, message: Rebuild) -> None:
-        """Resend the subscriptions that new matchers lack, or all of them if this connection point was restarted."""
+        """Resend subscriptions to the matchers that were replaced in a recovery.
+
+        If this connection point was itself restarted, all its subscriptions are resent.
+        """
         view = self._membership.view
         if view is None or view.epoch != message.epoch:
             return

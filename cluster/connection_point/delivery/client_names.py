@@ -1,7 +1,8 @@
-"""Sends client ids to the exit points for their log of matches (matched output). Otherwise they know only numbers.
+"""Tells the exit points which client id belongs to each session number.
 
-An id is sent when the client opens its first subscription, before any publication can match. All ids are sent again
-when the lane to an exit point comes up, because the exit point may have restarted.
+The exit points need the ids for the matched output, their on-disk log of matches. An id is sent when the client opens
+its first subscription, before any publication can match. All ids are sent again when the lane to an exit point comes
+up, because the exit point may have restarted.
 """
 
 from __future__ import annotations

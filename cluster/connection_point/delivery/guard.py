@@ -41,11 +41,17 @@ class Guard:
 
     permission: Permission
     until_us: int = ALWAYS
-    """Publications accepted up to this time are checked against the permission. Microseconds since 1970."""
+    """When the permission check ends, in microseconds since 1970.
+
+    Publications accepted after this time are not checked.
+    """
     unanswered: int = 0
-    """How many subscriptions were updated with the new permission and are not yet confirmed by the matchers."""
+    """The number of subscription updates that the matchers have yet to confirm after a permission change."""
     stays: bool = False
-    """Whether the check is permanent, because a filter and the permission together are too large for the matchers."""
+    """Whether the permission check must stay on permanently.
+
+    This is the case if a filter combined with the permission is too large for the matchers.
+    """
 
     def admits(self, taken_us: int, payload: bytes) -> bool:
         """Return whether the client may receive a publication that was accepted at `taken_us`."""

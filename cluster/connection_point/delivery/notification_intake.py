@@ -32,7 +32,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire.sequences import Watermarks
 
 LONG_RUN = 32
-"""Duplicates are detected per batch, not per publication, if batches average at least this many publications."""
+"""The average batch size from which deduplication works on whole batches of publications."""
 
 _without_token = itemgetter(0, 1, 2)
 
@@ -64,7 +64,10 @@ class NotificationIntake:
         self._groups = GroupDeliveries()
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
-        """Queue an exit point's notifications by session, and acknowledge those not waiting for queue space or disk."""
+        """Add the notifications from an exit point to the sessions' queues.
+
+        They are acknowledged to the exit point, except those that must wait for queue space or for the disk.
+        """
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))
         any_results = has_results(names)
@@ -108,7 +111,9 @@ class NotificationIntake:
         run_of: Sequence[int],
         duplicates: set[int],
     ) -> tuple[Chunk, list[int]]:
-        """Remove duplicates. Also return their runs (publication batches), whose originals may still be queued.
+        """Remove duplicate notifications from a chunk.
+
+        Also returns the runs that contained duplicates, because their originals may still be queued.
 
         Args:
             runs: The indexes in the message of the chunk's runs.

@@ -17,16 +17,25 @@ from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, starts, u
 
 MANY = 128
 MANY_EACH = 4
-"""A message is split with numpy if it has at least MANY notifications, and at least MANY_EACH per session."""
+"""The minimum average number of notifications per session for splitting a message with numpy.
+
+The message must also have at least MANY notifications in total.
+"""
 _FIRST_RUN = bytes(4)
 
 Names = list[tuple[str, int, int]]
 SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
-"""(session number, its notifications, indexes of their batches, indexes of their publications) in a Deliver message."""
+"""One session's part of a Deliver message.
+
+The fields are (session number, notifications, indexes of their runs, indexes of their publications).
+"""
 
 
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
-    """Yield each session's notifications, in order. `names` has (publisher, instance, time) per publication batch."""
+    """Split a Deliver message by session, and yield each session's notifications in order.
+
+    `names` holds (publisher, instance, time) for each run in the message.
+    """
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
     if sessions and notifications == sessions * (len(message.run) // 4):
         return _whole(message, names)
@@ -49,7 +58,10 @@ def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
 
 
 def _whole_chunks(message: Deliver, names: Names) -> Iterator[Chunk]:
-    """Yield each session's chunk for `_whole`. Neighbours with equal subscription numbers share a chunk."""
+    """Yield each session's notifications from a message in which every session matches every publication.
+
+    Consecutive sessions with equal subscription numbers share one chunk.
+    """
     size, has_single_hits = len(message.run), len(message.numbers) == len(message.matches)
     first = 0
     chunk: Chunk | None = None

@@ -68,7 +68,10 @@ class NotificationWriter:
         """The connections that `send_directly` has written to in this round."""
 
     def send_directly(self, session: Session, chunk: Chunk) -> bool:
-        """Send notifications past a session's empty in-memory queue. Return False if they must be queued instead."""
+        """Try to write notifications straight to the client, bypassing its queue.
+
+        Returns False if they must be queued instead. Only an MQTT client with an idle in-memory queue qualifies.
+        """
         number, outbox = session.connection, session.outbox
         if number is None or number in self._sent_directly or chunk.facts or len(chunk.payload) > DIRECT_BYTES:
             return False

@@ -18,7 +18,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 
 Token = tuple[int, int]
-"""An exit point's slot, and the number (token) with which one of its publication batches is acknowledged."""
+"""Identifies a delivery to acknowledge, as (exit point's slot, delivery id)."""
 
 _token = itemgetter(3)
 
@@ -42,7 +42,10 @@ class RunTokens:
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
     def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:
-        """Withhold these acknowledgements until the session's queue, up to `position`, is within its limit."""
+        """Withhold these acknowledgements until the session's queue has room for their notifications.
+
+        `position` is the queue position of those notifications.
+        """
         self._hold(tokens)
         session.holds.append((position, tokens))
 

@@ -28,10 +28,11 @@ NAME_LENGTH = 1024
 
 
 def split_policy(asked: str, role: str) -> tuple[str, str]:
-    """Return (overflow policy, text to store) for a requested policy. They differ only for shared subscriptions.
+    """Convert a subscription's requested policy to (overflow policy, policy text to store).
 
-    The user's role is part of a group's identity; otherwise any user could join a group and steal its publications. The
-    stored policy is `shared(DIGEST) NAME`: a digest of role and name, followed by the name for `follow_role`.
+    The two differ only for shared subscriptions. The user's role is part of a group's identity; otherwise any user
+    could join a group and steal its publications. The stored policy is `shared(DIGEST) NAME`: a digest of role and
+    name, followed by the name for `follow_role`.
     """
     if not asked.startswith(SHARED_POLICY):
         return asked, asked
@@ -40,10 +41,10 @@ def split_policy(asked: str, role: str) -> tuple[str, str]:
 
 
 def follow_role(session: Session, number: int) -> None:
-    """Move an open shared subscription to the group of its user's current role, without notifying the matchers.
+    """Update a shared subscription's group after its user's role has changed.
 
-    The stored policy lacks the group name if the name is too long or an earlier release stored it. A persistent MQTT
-    session then still has the name in its filter text.
+    The matchers are not notified. The stored policy lacks the group name if the name is too long or an earlier release
+    stored it. A persistent MQTT session then still has the name in its filter text.
     """
     asked, held = session.subscriptions.asked, session.subscription_texts[number]
     name = held.policy.partition(" ")[2] or carried_text(held.filter)
@@ -87,7 +88,10 @@ class GroupDeliveries:
         self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
 
     def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool]) -> Chunk:
-        """Remove duplicates from the chunk. `came_before` flags the publications seen here before."""
+        """Remove duplicate notifications, tracking each shared subscription group separately.
+
+        `came_before` flags the publications that this connection point has already received.
+        """
         numbers = iter(unpack(UINT32, chunk.numbers))
         runs, sequences = unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence)
         kept = []

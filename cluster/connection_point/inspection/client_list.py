@@ -17,15 +17,19 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
-"""The shortest and the longest time between two client list requests over which message rates are measured."""
+"""The minimum and maximum sampling interval for a client's message rates.
+
+A sample is taken when an operator requests the client list.
+"""
 FILTERS_MAX: Final = 100
 FILTER_CHARACTERS: Final = 2_000
 
 
 def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: int) -> Explained:
-    """Return the top clients whose id has the requested prefix, and totals over all of them; see `Admin.clients`.
+    """Answer an operator's request to list the clients of this connection point.
 
-    The cost is linear in the number of sessions at this connection point.
+    The reply has the top clients whose id has the requested prefix, and totals over all clients with that prefix; see
+    `Admin.clients`. The cost is linear in the number of sessions at this connection point.
     """
     prefix = request.prefix
     fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.moved]

@@ -14,9 +14,15 @@ from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send,
 
 MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
-"""Limits on one message to an access point: its changes and its bytes. Each is about 10 ms of a matcher's work."""
+"""The maximum size of one message to an access point.
+
+This and MESSAGE_CHANGES each correspond to about 10 ms of a matcher's work.
+"""
 CHANGE_ROUNDS = 4
-"""While a single client has queued frames, one message carries the subscription changes of up to this many rounds."""
+"""The maximum number of scheduling rounds for which subscription changes are buffered.
+
+Changes are batched across rounds while a single client has queued frames.
+"""
 
 Taken = tuple[Run, bytes, bytes, int]
 """One Publish frame as forwarded: its header (run), lengths and payload, and the payload's original size."""

@@ -43,8 +43,9 @@ from cluster.wire.results import KEY_PREFIX
 NO_CONNECTION = 1 << 62
 """A connection number that is never used, for requests whose reply is discarded."""
 REPORT_EVERY = 64
-"""An MQTT client's credit is renewed after this many QoS 0 publications. The phase differs between clients, so devices
-that started together are not all renewed at once.
+"""The number of QoS 0 publications after which an MQTT client's credit is renewed.
+
+Renewals are staggered between clients, so devices that started together are not all renewed at once.
 """
 
 _Entry = tuple[tuple[int, int, list[tuple[int, str]]], tuple[int, int, int]]
@@ -88,7 +89,10 @@ class PublicationIntake:
         self._deferred: dict[int, Session] = {}
         """Sessions, by key, whose acknowledgements are sent on the next Tick."""
         self._durable: dict[int, Session] = {}
-        """Durable sessions and temporary ones (for wills), by the session number that they now publish under."""
+        """The durable and temporary sessions, by the number that identifies them as publishers.
+
+        Temporary sessions publish wills.
+        """
 
     def validate(self, session: Session, frame: frames.Publish) -> None:
         """Check that a client's frame is well-formed. Raises Refusal."""
@@ -213,7 +217,10 @@ class PublicationIntake:
         self._validity.unpublish_key(connection, request, used, permits, is_mqtt=session.publications.is_mqtt)
 
     def acknowledge(self, message: Acknowledge) -> None:
-        """Apply an exit point's acknowledgements. Those of retained publications wait until these are on disk."""
+        """Process an exit point's acknowledgements of publications.
+
+        For a retained publication, the acknowledgement is deferred until the publication is on disk.
+        """
         self._acknowledge(zip(message.acknowledgements, message.outcomes, strict=True), is_saved=False)
 
     def _acknowledge(self, entries: Iterable[_Entry], *, is_saved: bool) -> None:
@@ -316,11 +323,14 @@ class PublicationIntake:
     # Sessions -----------------------------------------------------------------------------------------------------
 
     def knows(self, number: int) -> bool:
-        """Return whether a durable session, or a temporary one such as a will's, publishes under this number."""
+        """Return whether this publisher number belongs to a durable or temporary session."""
         return number in self._durable
 
     def begin(self, number: int, session: Session) -> None:
-        """Register the number under which a durable session's new connection, or a temporary session, publishes."""
+        """Register the publisher number of a durable or temporary session.
+
+        A durable session gets a new number for each connection.
+        """
         self._durable[number] = session
 
     def disconnected(self, session: Session) -> None:
@@ -382,6 +392,9 @@ def _permits(session: Session) -> Permits | None:
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
-    """Record why a publication was not retained, to tell its client. Do nothing if the client has restarted since."""
+    """Record why a publication could not be retained, so that its client can be told.
+
+    Does nothing if the client has restarted since it published.
+    """
     if session.instance == instance:
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))

@@ -22,7 +22,10 @@ REFUSED: Final = b"\xc1"
 
 @dataclass(slots=True)
 class RefusedPublications:
-    """The reasons, by sequence, for a connection's refused publications that are not yet acknowledged."""
+    """Remembers why a connection's publications were refused, until they are acknowledged.
+
+    `reasons` is keyed by sequence number.
+    """
 
     reasons: dict[int, str] = field(default_factory=dict)
 

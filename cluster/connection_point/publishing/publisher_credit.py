@@ -33,17 +33,27 @@ from cluster.users.document import UNLIMITED
 GROWTH: Final = 8
 """During slow start, each accepted publication enlarges its publisher's window by this many publications."""
 OLD_SDK_WINDOW: Final = 4096
-"""The initial publish window for old SDKs (those without rules). With a smaller one they would split a list of
-publications into more batches, and lists published concurrently would interleave.
+"""The initial publish window for old SDK versions that do not support rules.
+
+With a smaller one they would split a list of publications into more batches, and lists published concurrently would
+interleave.
 """
 STANDINGS: Final = 2
-"""A publisher's score caps its window. It can reach this many full windows, so a few rejections do no harm."""
+"""The maximum reputation score of a publisher, as a multiple of the full publish window.
+
+The score caps the publisher's window and falls with each rejection. The headroom makes a few rejections harmless.
+"""
 STANDING_LEAST: Final = 16
 REFUSED_COSTS: Final = 100
-"""How much each rejected publication lowers a publisher's score (standing), which caps its publish window."""
+"""The penalty to a publisher's reputation score for each rejected publication.
+
+The score caps the publisher's window.
+"""
 REFUSED_PER_S: Final = 1000
-"""Above this rate of rejected publications over all clients, new clients and clients with rejections get the minimum
-publish window, STANDING_LEAST. This stops a client from regaining a full window by reconnecting.
+"""The total rate of rejected publications above which publish windows are restricted.
+
+New clients and clients with rejections then get the minimum window, STANDING_LEAST. This stops a client from regaining
+a full window by reconnecting.
 """
 
 
@@ -66,7 +76,10 @@ class PublisherCredit:
         """Sessions, by key, that were granted a window of zero."""
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
         self.best = STANDINGS * self._flow.publish_window
-        """The maximum of a publisher's score (standing), which caps its window and falls with each rejection."""
+        """The highest reputation score that a publisher can have.
+
+        The score caps the publisher's window and falls with each rejection.
+        """
 
     # The window -----------------------------------------------------------------------------------------------------
 
@@ -119,7 +132,10 @@ class PublisherCredit:
         return self._refused.refill(self._clock.now_ms) >= 0
 
     def lasts(self, session: Session) -> bool:
-        """Return whether the client has enough credit left for its acknowledgements to wait until the next Tick."""
+        """Return whether the client has enough credit to keep publishing without an immediate acknowledgement.
+
+        If so, its acknowledgements can wait until the next Tick.
+        """
         own = session.publications
         assert own.next_sequence is not None, "it has published"
         window, window_bytes = self._window(session)

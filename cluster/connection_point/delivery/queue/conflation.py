@@ -25,7 +25,10 @@ from cluster.wire.columns import UINT32, pack, unpack
 Key = tuple[str, Any]
 """An attribute name, and its value as normalised by `same_value`."""
 Claims = list[tuple[Key, bytes]]
-"""A notification's (attribute, value) pairs, each with the subscriptions that keep only the latest for that pair."""
+"""The conflation keys of a notification.
+
+Each (attribute, value) key comes with the numbers of the subscriptions that conflate by it.
+"""
 
 READERS_PER_CLIENT = 4
 """The maximum number of single-attribute decoders per client; further attributes need a full decode.
@@ -90,7 +93,7 @@ class KeyAttributes:
         self._readers = {attribute: reader for attribute, reader in self._readers.items() if attribute in used}
 
     def claims(self, numbers: bytes, publication: bytes) -> Claims:
-        """Return the keys under which a notification replaces older ones, given its subscriptions and payload."""
+        """Return a notification's conflation keys, given its matching subscriptions and its payload."""
         groups: dict[str, list[int]] = {}
         for number in unpack(UINT32, numbers):
             attribute = self._of.get(number)
@@ -124,7 +127,10 @@ class Newest:
         return len(self._keys)
 
     def outdate(self, claims: Claims) -> list[int]:
-        """Supersede the notifications queued under these keys. Return those that no subscription needs any more."""
+        """Mark the queued notifications with these conflation keys as superseded.
+
+        Returns those that no subscription needs any more.
+        """
         outdated = []
         for key, numbers in claims:
             before = self._claims.get(key)

@@ -38,7 +38,10 @@ class Flight:
         self._bytes += size
 
     def bypass(self, count: int) -> None:
-        """Record notifications that were sent while none was in flight, and that the client will not report."""
+        """Count notifications as both sent and consumed, because the client will not acknowledge them.
+
+        No other notification may be in flight.
+        """
         self._bypassed += count
         self.sent = self.consumed = self.sent + count
 

@@ -34,7 +34,10 @@ class SessionQueue(ABC):
     arriving: tuple[int, int] | None = None
     """While the queue is moving here: the connection point that it comes from, and the handover attempt's number."""
     marks: Watermarks | None = None
-    """The last sequence number received per publisher, for deduplication during a migration and a while after it."""
+    """Each publisher's last received sequence number, used to drop duplicates when the session migrates.
+
+    It is kept for a while after the migration.
+    """
 
     @property
     @abstractmethod
@@ -57,7 +60,10 @@ class SessionQueue(ABC):
 
     @abstractmethod
     def admits(self, position: Position) -> bool:
-        """Return whether every notification up to the position has left the queue or is within its limit."""
+        """Return whether the queue has room for all notifications up to `position`.
+
+        Notifications that have already left the queue need no room.
+        """
 
     @abstractmethod
     def has_credit(self) -> bool:

@@ -70,10 +70,13 @@ _DISCONNECT: Final = 1
 BURST_TIMES = 5
 """Bursts of rule results can raise a queue's limit in bytes to this many times the configured limit."""
 _PUBLISHED: Final = -1
-"""The key of the burst allowance for conditions and shared rules, in place of a subscription number."""
+"""A pseudo subscription number for tracking bursts of results from conditions and shared rules."""
 
 RUN_NAME_BYTES = 160
-"""The maximum bytes that the origin of a publication batch (publisher, instance, time) takes in a frame."""
+"""The maximum encoded size of a publisher header in a frame, in bytes.
+
+The header is (publisher, instance, time), and there is one per run.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -166,7 +169,11 @@ class Outbox(SessionQueue):
     # Queue --------------------------------------------------------------------------------------------------------
 
     def push(self, chunk: Chunk) -> Position:
-        """Append notifications. Overflow policies apply in `settle`, or now if the queue is full and cannot send."""
+        """Append notifications to the queue, and return their position.
+
+        Overflow policies are applied later, in `settle`. If the queue is full and the client has no credit, they are
+        applied at once.
+        """
         self._pushed = Position(self._pushed + 1)
         self._fresh.append(_QueuedStretch(self._pushed, chunk))
         self._fresh_messages += len(chunk)
@@ -176,17 +183,18 @@ class Outbox(SessionQueue):
         return self._pushed
 
     def allow_burst(self, number: int, chunk: Chunk) -> None:
-        """Raise the limits until the queue is empty, so that results that a rule emits at once cannot overflow it.
+        """Temporarily raise the queue's limits to fit a burst of results from one rule.
 
-        Only a subscription's largest burst counts.
+        The limits stay raised until the queue is empty. Only a subscription's largest burst counts.
         """
         messages, size = (self._bursts or {}).get(number, (0, 0))
         self._raise_limits(number, max(len(chunk) - messages, 0), max(chunk.size - size, 0))
 
     def allow_published_burst(self, chunk: Chunk, most: int) -> None:
-        """Raise the limits for up to `most` results of conditions and shared rules, whose bursts arrive in batches.
+        """Temporarily raise the queue's limits to fit results from conditions and shared rules.
 
-        A client whose subscriptions all block needs no allowance, because its full queue slows the rule down.
+        Their bursts arrive in several batches, so the allowance grows until it covers `most` results. A client whose
+        subscriptions all block needs no allowance, because its full queue slows the rule down.
         """
         if not self._only_block and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
             self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
@@ -218,9 +226,10 @@ class Outbox(SessionQueue):
         return self._pushed
 
     def admits(self, position: Position) -> bool:
-        """Return whether every notification up to the position has left the queue or is within its limit.
+        """Return whether the queue has room for all notifications up to `position`.
 
-        Notifications to which no policy was applied yet count in full. An admitted position stays admitted.
+        Notifications that have already left the queue need no room. Notifications to which no policy was applied yet
+        count in full. An admitted position stays admitted.
         """
         if self._fits():
             return True
@@ -257,7 +266,10 @@ class Outbox(SessionQueue):
         return self._messages > self._queue_messages or self._bytes > self._queue_bytes
 
     def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
-        """Split a chunk into parts with one overflow policy each: (policy rank, part, whether it is latest_per_key)."""
+        """Split a batch of notifications by overflow policy.
+
+        Each part is returned as (policy rank, notifications, whether latest_per_key applies).
+        """
         if self._only_block:
             return ((_BLOCK, chunk, False),)
         known, mask = len(self._strictness), self._strictness
@@ -492,7 +504,10 @@ class Outbox(SessionQueue):
         return size <= self.flight.free_bytes and RUN_NAME_BYTES * runs <= self._frame_bytes
 
     def sift(self, sieve: Callable[[Chunk], Chunk] | None) -> None:
-        """Apply `sieve` to the notifications queued so far as they are sent. Removals are not reported as drops."""
+        """Set a filter that the currently queued notifications must pass before they are sent.
+
+        Notifications that it removes are not reported as drops.
+        """
         self._sieve, self._sifted_upto, self._sifted = sieve, self._pushed, None
 
     def _sift(self, entry: _QueuedStretch, sieve: Callable[[Chunk], Chunk]) -> bool:

@@ -31,9 +31,10 @@ Columns = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """The columns of a notification batch that the history keeps: `runs`, `run`, `sequence`, `matches`, `numbers`."""
 
 Kept = tuple[int, int, str, int, list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
-"""A history entry: session, notifications sent to it so far (0 for a drop), drop reason, size, and the columns.
+"""One batch of sent or dropped notifications in the history.
 
-This is a plain tuple because a named tuple takes twice as long to create.
+The fields are the session, the notifications sent to it so far (0 for a drop), the drop reason, the size, and the
+columns. This is a plain tuple because a named tuple takes twice as long to create.
 """
 _SIZE: Final = 3
 _SEQUENCE: Final = 6
@@ -71,9 +72,10 @@ class Recent:
         return self._sent_bytes + self._dropped_bytes
 
     def sent(self, session: int, before: int, chunks: list[Chunk]) -> None:
-        """Record notifications that were sent to a client, which had been sent `before` notifications until then.
+        """Add sent notifications to the history.
 
-        This takes less than a microsecond per chunk, regardless of its size.
+        `before` is the number of notifications that the client had been sent before these. This takes less than a
+        microsecond per chunk, regardless of its size.
         """
         keep = self._sent.append
         for chunk in chunks:
