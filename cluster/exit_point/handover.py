@@ -45,7 +45,7 @@ STEP_PUBLISHERS = 500
 
 
 class Pending(msgspec.Struct, gc=False):
-    """Consecutive publications of one publisher (a run) that have been sent on, but not yet acknowledged to it."""
+    """A group of consecutive publications that awaits acknowledgement to its publisher."""
 
     waits: int
     """The number of confirmations still awaited: from connection points, and from the disk if requested."""
@@ -53,7 +53,10 @@ class Pending(msgspec.Struct, gc=False):
     last: int
     rejected: list[tuple[int, str]]
     former: bool = False
-    """Whether this is a placeholder for publications that the publisher's previous exit point is delivering."""
+    """Whether this entry is a placeholder for publications still in flight at another exit point.
+
+    That is the exit point that served the publisher before it moved here.
+    """
     outcome: tuple[int, int, int] = (0, 0, 0)
     """The numbers of matched, rejected and duplicate publications."""
     handed: int = 0
@@ -73,7 +76,10 @@ class Publisher:
     follower: int | None = None
     """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
-    """The publisher's last sequence number recorded in the on-disk output, or -1. Later ones so far had no match."""
+    """The publisher's last sequence number recorded in the on-disk log of matches, or -1.
+
+    Any later publications so far had no match.
+    """
     refused: array[int] = field(default_factory=lambda: array("Q"))
     """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1
@@ -121,7 +127,7 @@ class Handover:
         self._hands_over = view.exit_points != after.exit_points
         former = slot in view.exit_points
         self.released = not former
-        """Whether all publications sent under the old cluster view have been passed on for delivery."""
+        """Whether this exit point has forwarded all publications from before the membership change."""
         connection_points = {*view.connection_points, *after.connection_points}
         # A view change with identical members and owners serves to flush the messages in flight.
         only_flushes = view.members == after.members and view.owners == after.owners
@@ -177,7 +183,10 @@ class Handover:
         return bool(self._keys)
 
     def release(self, out: list[Instruction]) -> None:
-        """Start the final handover of publishers, once all publications of the old cluster view are passed on."""
+        """Start the final phase of handing publishers over to their new exit points.
+
+        Call this once all publications of the old cluster view have been passed on for delivery.
+        """
         self.released = True
         if self._hands_over:
             self._part(out)
@@ -187,7 +196,10 @@ class Handover:
             self._hand_over(out)
 
     def _part(self, out: list[Instruction]) -> None:
-        """Remove the publishers that move to other exit points, resending any state that changed since it was sent."""
+        """Remove the publishers that are moving to other exit points.
+
+        Any state that has changed since it was sent to the new exit point is sent again.
+        """
         states: dict[int, list[PublisherState]] = {}
         for key in list(self._publishers):
             follower = self._follower(key)
@@ -219,8 +231,9 @@ class Handover:
                     out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, [], True)))
 
     def arrived(self, slot: int, message: PublisherStates) -> dict[PublisherKey, Publisher]:
-        """Buffer publisher states from an old exit point. Once all have arrived, install and return the publishers.
+        """Receive publisher state from another exit point during a handover.
 
+        The state is buffered until all of it has arrived. Only then are the publishers installed and returned.
         Acknowledging these publishers any earlier could overtake acknowledgements from their old exit point.
         """
         for state in message.states:
@@ -238,11 +251,17 @@ class Handover:
         return {}
 
     def coming_or_departed(self, key: PublisherKey) -> Publisher:
-        """Return the state of a publisher that is moving to or from this exit point and awaits acknowledgements."""
+        """Return the state of a publisher that is being handed over to or from this exit point.
+
+        The publisher must have publications that await acknowledgement.
+        """
         return self._coming[key] if key in self._coming else self._departed[key]
 
     @property
     def finished(self) -> bool:
-        """Whether all publishers have moved in and out, and none that moved out awaits an acknowledgement."""
+        """Whether the handover is complete in both directions.
+
+        This includes acknowledging all publications of the publishers that moved away.
+        """
         departing = any(publisher.pending for publisher in self._departed.values())
         return self._handed_over and self.taken and not departing

@@ -23,7 +23,10 @@ from cluster.messages import SESSION_BITS, SUBSCRIPTION_BITS, GroupMember, Resul
 from cluster.wire.columns import U32, Column, pick, ranges, starts, u32
 
 SHARED_FROM = 0.5
-"""Send all connection points the same payloads if each gets at least this many notifications per publication."""
+"""The threshold for sending every connection point the same payloads instead of its own subset.
+
+Each connection point must get at least this many notifications per delivered publication.
+"""
 _I64 = np.dtype("<i8")
 
 
@@ -32,13 +35,16 @@ class Part(NamedTuple):
 
     slot: int
     runs: list[int]
-    """The ascending indexes of the batch's runs (publications of one client) that have notifications here."""
+    """The indexes of the publication groups that have notifications for this connection point, ascending."""
     columns: tuple[bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes]
     """The notifications as packed arrays: the fields `run` to `numbers` of the Deliver message."""
 
 
 Joined = tuple[dict[int, int], list[Part]]
-"""A batch's merged results: the count of delivered publications per run, and each connection point's share."""
+"""The merged match results of one batch.
+
+The fields are the number of delivered publications per run, and each connection point's notifications.
+"""
 
 
 class _Rows(NamedTuple):
@@ -105,7 +111,10 @@ class _Publications:
         return u32(self._lengths)[self._source[places]]
 
     def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
-        """Return the payloads at the batch positions `places`, concatenated into one piece per range in `bounds`."""
+        """Return the payloads of the selected publications, concatenated per message.
+
+        `places` holds their positions in the batch, and `bounds` splits `places` by message.
+        """
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)
@@ -149,7 +158,10 @@ def _merged(rows: _Rows) -> _Rows:
 
 
 def _bounds(differs: Column) -> Column:
-    """Return the indexes that bound each stretch of equal rows. `differs[i]` says whether rows i and i + 1 differ."""
+    """Return the boundaries between groups of equal consecutive rows.
+
+    `differs[i]` says whether rows i and i + 1 differ.
+    """
     edges = np.empty(len(differs) + 2, np.bool_)
     edges[0] = edges[-1] = True
     edges[1:-1] = differs
@@ -203,7 +215,10 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
 def _tables(
     batch: _Publications, places: Column, bounds: Column, run_count: int
 ) -> list[tuple[list[int], tuple[bytes, bytes, bytes, bytes]]]:
-    """Build the publication fields of Deliver messages. `bounds` splits the batch positions `places` by message."""
+    """Build the publication data for each Deliver message.
+
+    `places` holds the publications' positions in the batch, and `bounds` splits `places` by message.
+    """
     runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
     used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(

@@ -97,10 +97,16 @@ class EpochStream:
     """The publications received through one access point while one cluster view (epoch) was current."""
 
     next: int = 1
-    """The next sequence number to deliver. `shares` holds the waiting batches by their first sequence number."""
+    """The next sequence number to deliver.
+
+    `shares` holds the waiting batches by their first sequence number.
+    """
     shares: dict[int, Share] = field(default_factory=dict)
     end: int | None = None
-    """The sequence number after the last publication, once known. `ended` holds the matchers that reported it."""
+    """The sequence number just past the end of the stream, or None until it is known.
+
+    `ended` holds the matchers that have reported it.
+    """
     ended: set[int] = field(default_factory=set)
 
 
@@ -309,7 +315,10 @@ class ExitPoint:
     def _write(
         self, share: Share, results: list[Result], found: set[int], skips: list[int], owed: list[Waiting]
     ) -> None:
-        """Append the publications in `found` to the matched output. With `ack="stored"`, acks wait for the disk."""
+        """Append matched publications to the on-disk log.
+
+        `found` holds their positions in the batch. With `ack="stored"`, their acknowledgements wait for the disk.
+        """
         assert self._written is not None, "an output that is not written"
         publishers = [publisher for _, publisher, _ in owed]
         append = self._written.append(results[0].epoch, share.runs, publishers, results, found, skips)
@@ -387,7 +396,10 @@ class ExitPoint:
             self._out.append(ReadOutput())
 
     def _adopt(self, view: View) -> None:
-        """Commit the matched output logs left by removed exit points. Only the one in the lowest slot does this."""
+        """Take over and commit the on-disk logs of exit points that were removed.
+
+        Only the exit point with the lowest slot does this.
+        """
         if self._written is not None and view.exit_points and self._slot == min(view.exit_points):
             self._out.append(AdoptOutput(tuple(view.exit_points)))
 
@@ -404,7 +416,7 @@ class ExitPoint:
         self._epoch_done_sent = False
 
     def _over(self, epoch: int, access_point: int) -> bool:
-        """Return whether an access point's traffic under cluster view `epoch` has ended and is all passed on."""
+        """Return whether all publications from an access point in the given epoch have been forwarded."""
         assert self._view is not None, "a stream before a view"
         stream = self._streams[epoch, access_point]
         return stream.next == stream.end and stream.ended.issuperset(self._view.matchers)
@@ -430,7 +442,10 @@ class ExitPoint:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Advance the view change: hand over publishers, deliver the new view's waiting batches, report completion."""
+        """Advance a pending cluster membership change as far as possible.
+
+        This hands over publishers, delivers the waiting batches of the new view, and reports completion.
+        """
         handover = self._handover
         if self._view is None or self._next is None or handover is None:
             return

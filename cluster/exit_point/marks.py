@@ -1,7 +1,7 @@
-"""Tracks how far each publisher has been written to the matched output, and which of its publications had no match.
+"""Tracks the last sequence number written to the on-disk log for each publisher.
 
-A publisher's *mark* is the last sequence that an output record covers. Every publication up to the mark was released,
-and was either written, unmatched, or lost to a full disk.
+It also tracks which publications had no match. A publisher's *mark* is the last sequence that an output record covers.
+Every publication up to the mark was released, and was either written, unmatched, or lost to a full disk.
 
 After a recovery, a retransmitted publication that was written is delivered again, because its notifications may have
 been lost. One that was unmatched is not delivered even if a new subscription matches it, because its row could no
@@ -24,7 +24,10 @@ Key = tuple[str, int]
 
 
 class WrittenMarks:
-    """Each publisher's watermark (last sequence number in the matched output), least recently written first."""
+    """The last sequence number written to the on-disk log for each publisher.
+
+    The publishers are ordered from least to most recently written.
+    """
 
     def __init__(self, upto: Mapping[Key, int] | None = None) -> None:
         self.upto: OrderedDict[Key, int] = OrderedDict(upto or {})
@@ -77,7 +80,10 @@ class WrittenMarks:
                 own.add_range(first, last)
 
     def remove(self, key: Key) -> None:
-        """Stop tracking a publisher whose new publications have passed its last written sequence number."""
+        """Stop tracking a publisher.
+
+        Call this once its incoming publications have caught up with its last written sequence number.
+        """
         del self.upto[key]
         self.unmatched.pop(key, None)
 

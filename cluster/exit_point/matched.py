@@ -40,7 +40,10 @@ class HitColumns(Protocol):
 
 
 Found = dict[int, tuple[bytes, dict[int, bytes]]]
-"""Maps a publication's position in its batch to its payload and each client's matching subscription numbers."""
+"""The matched publications of a batch, by their position in the batch.
+
+Each value is (payload, matching subscription numbers by client).
+"""
 
 
 def merge(answers: Sequence[HitColumns]) -> Found:

@@ -1,7 +1,8 @@
-"""Acknowledges delivered publications to the publisher's connection point, or to its new exit point if it moved.
+"""Acknowledges publications to their publishers once they have been delivered.
 
-A run is complete when every connection point that received its notifications has replied Delivered, and its rows are on
-disk if the publisher requested that. Acknowledgements are cumulative and in order.
+An acknowledgement goes to the publisher's connection point, or to its new exit point if the publisher has moved. A run
+is complete when every connection point that received its notifications has replied Delivered, and its rows are on disk
+if the publisher requested that. Acknowledgements are cumulative and in order.
 """
 
 from __future__ import annotations
@@ -37,7 +38,10 @@ class Settlement:
         self.acknowledgements = defaultdict(lambda: ([], []))
 
     def new_tokens(self, waiting: list[Waiting]) -> range:
-        """Allocate a delivery id (token) for each run of publications. Connection points echo it to confirm receipt."""
+        """Allocate a delivery id for each group of publications.
+
+        Connection points echo the id to confirm receipt.
+        """
         tokens = range(self._next_token, self._next_token + len(waiting))
         self._next_token = tokens.stop
         self.tokens.update(zip(tokens, waiting, strict=True))
@@ -118,7 +122,10 @@ class Settlement:
         out.append(Send(Peer(EXIT_POINT, publisher.follower), settled))
 
     def send(self, connection_points: Collection[int], epoch: int, out: list[Instruction]) -> None:
-        """Send the buffered acknowledgements, stamped with the view number (`epoch`) of the last start or recovery."""
+        """Send the buffered acknowledgements to the connection points.
+
+        They carry `epoch`, the view number of the last start or recovery.
+        """
         for slot, done in self.acknowledgements.items():
             if slot in connection_points:  # otherwise it has left, and its clients have retransmitted
                 out.append(Send(Peer(CONNECTION_POINT, slot), Acknowledge(*done, epoch)))

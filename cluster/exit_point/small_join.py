@@ -75,7 +75,10 @@ def _part(runs: list[Run], found: Found, slot: int, clients: list[int], rows: di
 
 
 def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes, bytes]:
-    """Return the publications at these batch positions as (count per publisher run, run indexes, sequence numbers)."""
+    """Look up the origin of the publications at these positions in a batch.
+
+    Returns (publication count per run, run indexes, sequence numbers).
+    """
     if sum(map(_count, runs)) == len(runs):
         sequences = [runs[place].first_sequence for place in places]
         return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)

@@ -55,7 +55,10 @@ class Written:
         self._waiting.clear()
 
     def covered(self, run: Run) -> int:
-        """For a publisher new to this exit point, return the last sequence number already written or acknowledged."""
+        """Return a publisher's last sequence number that is already on disk or acknowledged.
+
+        This is used when the exit point first sees the publisher.
+        """
         return max(self._marks.upto.get((run.publisher, run.instance), 0), run.settled)
 
     def undelivered(self, runs: Sequence[Run]) -> set[int]:
@@ -114,7 +117,10 @@ class Written:
         return AppendOutput(self._number, Matched(epoch, rows, kept, hits_of(answers)), sync)
 
     def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
-        """Add the publications already written before a crash to the counts in `skips`. Return the rows thus saved."""
+        """Skip retransmitted publications that were already written to disk before a crash.
+
+        Raises the per-run counts in `skips`, and returns the number of additional rows skipped.
+        """
         rows = first = 0
         for at, run in enumerate(runs):
             key = (run.publisher, run.instance)
@@ -134,7 +140,10 @@ class Written:
         self._waiting.append((number, waiting, sequences))
 
     def stored(self, event: Stored | NotStored) -> list[Waiting]:
-        """Return the waiting publications whose write to the matched output has completed or failed."""
+        """Handle the result of a disk write, and return the publications that were waiting for it.
+
+        If the write failed, they are marked as rejected.
+        """
         done: list[Waiting] = []
         if isinstance(event, Stored):
             while self._waiting and self._waiting[0][0] <= event.upto:
