@@ -89,9 +89,12 @@ SWEEP_ENTRIES = 100
 SWEEP_US = 9
 """The approximate time, in microseconds, to remove one subscription from the index."""
 SWEEP_BYTES = 300
-"""When removals from the index are rationed, each this many bytes of a filter count as one more subscription."""
+"""The filter size, in bytes, that costs as much to remove from the index as one extra subscription."""
 TICK_ENTRIES = 200
-"""How many no longer owned subscriptions are removed per clock tick: 4,000 per second, or about 3 % of a core."""
+"""The number of stale subscriptions to remove from the index per clock tick.
+
+That is 4,000 per second, or about 3 % of a core.
+"""
 
 
 class Matcher:
@@ -270,7 +273,10 @@ class Matcher:
         return entries
 
     def _prioritise_leftovers(self) -> None:
-        """Remove stale subscriptions first if this matcher owns their key group again, now or in the next view."""
+        """Prioritise the cleanup of stale subscriptions in key groups that are assigned to this matcher again.
+
+        This covers both the current and the next cluster view.
+        """
         assert self._view is not None, "leftovers before a view"
         if self._leftovers:
             coming = () if self._transfer is None else self._transfer.sources
@@ -310,7 +316,10 @@ class Matcher:
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
     def _end_view_change(self, foreign: Iterable[int]) -> None:
-        """End the view change, and schedule removing the subscriptions of the `foreign` key groups, owned by others."""
+        """Finish a cluster membership change, and schedule the removal of stale subscriptions.
+
+        `foreign` lists the key groups that other matchers own.
+        """
         assert self._transfer is not None, "no next view"
         self.counters["entries_copied"] += self._transfer.entries
         self.counters["bytes_copied"] += self._transfer.bytes
@@ -341,7 +350,10 @@ class Matcher:
     # Publications
 
     def _only_mine(self, epoch: int, copy: int, hits: Hits) -> Hits:
-        """Keep only the matches of subscriptions that this matcher owns in view `epoch` and replica set `copy`."""
+        """Filter out the matches of subscriptions that this matcher does not own.
+
+        Ownership is that of cluster view `epoch` and replica set `copy`.
+        """
         assert self._view is not None, "a publication before a view"
         view = self._view
         if epoch != view.epoch:
@@ -387,9 +399,10 @@ class Matcher:
         return {one: self._members[one] for one in sorted(self._members.keys() & hits.ids().tolist())} or None
 
     def _answer(self, publications: DecodedBatch, hits: Hits, ranges: list[int], send_all: bool) -> tuple[int, Columns]:
-        """Return how many publications match in these ranges of the batch, and the result message's packed fields.
+        """Encode the match results for part of a batch.
 
-        If `send_all` is true, the result includes the payloads of well-formed publications without hits too.
+        Returns the number of matching publications in `ranges`, and the packed fields of the result message. If
+        `send_all` is true, the result includes the payloads of well-formed publications without hits too.
         """
         return answer(publications, hits, ranges, SUBSCRIPTION_BITS, send_all, self._buffers[2])
 
@@ -397,7 +410,7 @@ class Matcher:
 class _Part(NamedTuple):
     exit_point: int
     sequence: int
-    """The number of this part's first publication, in the sequence that its exit point uses for ordering."""
+    """The sequence number of the first publication, which the exit point uses for ordering."""
     runs: list[Run]
     ranges: list[int]
     """Flattened (start, stop) pairs of indexes into the batch."""

@@ -44,9 +44,12 @@ from cluster.view.assignment import group_moves
 from cluster.wire.columns import U16, U32, U64, Column
 
 STEP_US = 1000
-"""The processor time for one step of moving subscriptions, chosen so that a publication waits at most 2 ms."""
+"""The CPU time budget for one step of a subscription transfer, in microseconds.
+
+It is chosen so that a publication waits at most 2 ms.
+"""
 EARNED_US, EARNED_US_MOST = 4, 20_000
-"""Extra time that each matched publication adds to the next step of moving subscriptions, and its cap.
+"""The extra transfer time granted per matched publication, and its maximum per step.
 
 An overloaded matcher gets few steps. With a fixed budget it would hand over key groups slowest when it most needs
 relief.
@@ -55,10 +58,16 @@ SEND_US = 3
 SEND_BYTES_PER_US = 100
 TAKE_US = 7
 TAKE_BYTES_PER_US = 10
-"""Estimated cost of moving a subscription: *_US microseconds, plus one for every *_BYTES_PER_US bytes."""
+"""The bytes of a received subscription that a matcher applies per microsecond, as an estimate.
+
+Sending or applying a subscription costs the fixed *_US, plus one microsecond per *_BYTES_PER_US bytes.
+"""
 WINDOW_ENTRIES = 4096
 ACK_ENTRIES = 256
-"""A matcher acknowledges received subscriptions in batches of this size, as each ack costs as much as ten of them."""
+"""The number of transferred subscriptions that a matcher acknowledges at once.
+
+An acknowledgement costs as much as ten subscriptions.
+"""
 CHUNK_ENTRIES = 256
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -161,7 +170,10 @@ class GroupTransfer:
 
     @property
     def mixes(self) -> bool:
-        """Whether the index may hold subscriptions that this matcher owns in only the old or only the new view."""
+        """Whether this matcher gains or loses key groups in the transfer.
+
+        If so, its index may hold subscriptions that it owns in only one of the two cluster views.
+        """
         return bool(self.lost or self.sources)
 
     # Incoming messages
