@@ -35,7 +35,10 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     payload: bytes
     valid_for_ms: int
     key: str
-    """The key to retain it under, or "". If `valid_for_ms` is 0, the publication with this key is withdrawn."""
+    """The key under which the publication is retained, or "".
+
+    If `valid_for_ms` is 0, the retained publication with this key is withdrawn instead.
+    """
 
 
 class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -57,6 +60,9 @@ class MqttState(msgspec.Struct, array_like=True):
     will: DetachedPublication | None = None
     will_delay_s: int = 0
     guest: GuestLogin | None = None
-    """The token or directory login that set the will. None for other logins and without authentication."""
+    """The login of the client that set the will, if it used a token or the user directory.
+
+    None for other logins and without authentication.
+    """
     closed: dict[int, str] = {}
-    """The stored filters, by number, of closed subscriptions whose sent messages are not yet acknowledged."""
+    """The filters of closed subscriptions that still have unacknowledged messages, by subscription number."""

@@ -18,17 +18,24 @@ HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE
 SCOPE_ATTRIBUTE: Final = "condition_scope"
-"""The attribute of a named rule's result that identifies the receive filter which restricted the rule's input."""
-PER_ATTRIBUTE: Final = CONTENT
-"""A hidden attribute of a named rule's result. It lists the attributes whose value all input readings share.
+"""The name of the attribute that says under which receive permission a condition's result was computed.
 
-Permissions use it (`users/result_grants.py`), and subscribers must not see it. It therefore reuses the name of the
-content attribute, which otherwise only the results of shared rules have. Every reader, including released SDKs, removes
-that attribute with `take_content`, which ignores text that starts with PER_SEPARATOR.
+Its value identifies the receive filter that restricted the rule's input.
+"""
+PER_ATTRIBUTE: Final = CONTENT
+"""The name of a hidden attribute that lists the attributes common to all inputs of a condition's result.
+
+An attribute is listed if all input readings have the same value for it. Permissions use it (`users/result_grants.py`),
+and subscribers must not see it. It therefore reuses the name of the content attribute, which otherwise only the results
+of shared rules have. Every reader, including released SDKs, removes that attribute with `take_content`, which ignores
+text that starts with PER_SEPARATOR.
 """
 PER_SEPARATOR: Final = "\n"
 STATE_NOTICES: Final = ("restarted", "ended")
-"""The kinds of result that report the loss of a condition's state and contain no data from readings."""
+"""The result kinds that announce that a condition has lost its state.
+
+They contain no data from readings.
+"""
 EXPIRED: Final = {"code": "expired", "reason": "the lifetime is over", "limit": None}
 """The payload of the "ended" result of a subscription or condition whose `lifetime` is over."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX
@@ -46,12 +53,18 @@ def _prefix(name: str) -> str:
 
 
 def reserved_names(name: str) -> frozenset[str]:
-    """Return the attribute names that the condition's results reserve, and therefore do not copy from a reading."""
+    """Return the attribute names that are reserved in a condition's results.
+
+    A reading's attributes with these names are not copied into a result.
+    """
     return _RESERVED[_prefix(name)]
 
 
 def per_text(*names: str) -> str:
-    """Join attribute names with a newline before and after each, so that a substring test finds whole names only."""
+    """Join attribute names into one string, with a newline before and after each name.
+
+    The delimiters let a substring test match whole names only.
+    """
     return PER_SEPARATOR + "".join(name + PER_SEPARATOR for name in names)
 
 

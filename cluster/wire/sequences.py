@@ -160,7 +160,9 @@ class Watermarks:
         return duplicates
 
     def take_runs(self, runs: Iterable[tuple[Any, ...]], run_of: Sequence[int], sequences: Sequence[int]) -> set[int]:
-        """Find duplicates like `take`, but in about a microsecond per run of one publisher's consecutive publications.
+        """Record batches of publications, and return the indices of the duplicates.
+
+        This is like `take`, but costs about a microsecond per run of one publisher's consecutive publications.
 
         Args:
             runs: Tuples that start with (publisher, instance).
