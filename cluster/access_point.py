@@ -226,7 +226,10 @@ class AccessPoint:
         return all(view is None or view.access_points == (self._slot,) for view in (self._view, self._next))
 
     def _least_loaded(self, view: View, count: int) -> int:
-        """Pick the matcher replica set that has been sent the fewest publications, and add `count` to its total."""
+        """Return the index of the least loaded matcher replica set.
+
+        Load is the number of publications sent to a set. `count` is added to the load of the chosen one.
+        """
         if tuple(self._copy_loads) != view.serving:
             self._copy_loads = dict.fromkeys(view.serving, 0)
         index = min(self._copy_loads, key=self._copy_loads.__getitem__)
@@ -253,7 +256,10 @@ class AccessPoint:
         self._out.append(Broadcast(copy.peers, batch))
 
     def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
-        """Assign an exit point and a first sequence number to each run (consecutive publications of one client)."""
+        """Assign each group of publications to an exit point, and number them for ordering there.
+
+        Returns the exit point and the first sequence number of each entry in `runs`.
+        """
         if len(view.exit_points) == 1:
             key = view.epoch, view.exit_points[0]
             sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
@@ -444,7 +450,10 @@ def _joined(messages: list[Publications]) -> Publications:
 
 
 def _cut(message: Publications, ends: list[int]) -> list[Publications]:
-    """Split a batch into smaller ones. Each ends just before the entry of `message.runs` at an index in `ends`."""
+    """Split a batch of publications into smaller batches.
+
+    `ends` holds the exclusive end of each part, as an index into `message.runs`.
+    """
     if len(ends) == 1:
         return [message]
     firsts = list(accumulate([run.count for run in message.runs], initial=0))
@@ -471,7 +480,10 @@ def _split(message: Publications, size: int) -> list[Publications]:
 
 
 def _by_copy(message: Publications, copies: list[int]) -> dict[int, Publications]:
-    """Split a batch by matcher replica (copy), keeping the order. `copies[i]` is the replica for `message.runs[i]`."""
+    """Split a batch of publications into one batch per matcher replica set.
+
+    `copies[i]` is the replica set for `message.runs[i]`. The order is preserved.
+    """
     ends = [end for end in range(1, len(copies)) if copies[end] != copies[end - 1]] + [len(copies)]
     parts: defaultdict[int, list[Publications]] = defaultdict(list)
     for end, part in zip(ends, _cut(message, ends), strict=True):

@@ -144,7 +144,9 @@ class Admin:
         return await self._request("usage", {})
 
     async def payloads(self) -> Document:
-        """Return the MQTT payloads that yielded no attributes, counted since each connection point started.
+        """Report the MQTT payloads that the broker could not parse into attributes.
+
+        The counts begin when each connection point starts.
 
         Returns:
             A dict with the number of `unread` payloads, the number of single `skipped_values`, the unreachable
@@ -252,7 +254,10 @@ class Admin:
         await self._change_condition({"action": "remove", "name": name})
 
     async def retire(self, device: Mapping[str, bool | int | float | str], *, condition: str = "") -> int:
-        """Delete a device's state in all rules, or in one condition. Return the number of rules that had such state."""
+        """Delete the state that rules keep about a device, and return the number of rules affected.
+
+        With `condition`, only the state in that condition is deleted.
+        """
         arguments: Document = {"action": "retire", "name": condition, "device": dict(device)}
         while (answer := await self._request("conditions", arguments))["rules"] is None:
             arguments["retirement"] = answer["retirement"]

@@ -60,7 +60,10 @@ DOWNSTREAM = {
 """The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
 OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
-"""The messages and events that `Role` handles in addition to or instead of the layer's state machine."""
+"""The message and event types that concern cluster membership.
+
+`Role` handles them, in addition to or instead of the layer's state machine.
+"""
 
 
 class Machine(Protocol):
@@ -194,7 +197,10 @@ class Role:
     def _connect(
         self, dialled: list[Member], within: dict[Peer, Member], answer: Installed | Prepared
     ) -> list[Instruction]:
-        """Open the missing links to peers, and send `answer` once all are up. Within a layer, the lower slot dials."""
+        """Connect to the peers that are not connected yet, and send `answer` once all links are up.
+
+        Between two processes of the same layer, the one with the lower slot opens the connection.
+        """
         self._answer = answer
         self._missing = {member.peer for member in dialled} | set(within)
         dialled = [*dialled, *(member for peer, member in within.items() if peer > self.peer)]

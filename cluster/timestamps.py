@@ -18,7 +18,10 @@ UNITS: Final = ((1e11, 1.0, "seconds"), (1e14, 1e3, "milliseconds"), (1e17, 1e6,
 """The units of numeric timestamps, as (upper bound, units per second, name). Larger numbers are nanoseconds."""
 
 EARLIEST: Final = 315_532_800.0
-"""The start of 1980. In a file with later times, an earlier one is assumed to come from a clock that was never set."""
+"""The earliest plausible timestamp: the start of 1980.
+
+If a file also has later times, an earlier one is assumed to come from a clock that was never set.
+"""
 
 Order = str
 ORDERS: Final = ("day-first", "month-first")
@@ -48,7 +51,10 @@ def seconds_at(value: Timestamp, order: Order | None = None, zone: tzinfo = UTC)
 
 
 def unambiguous_seconds_at(value: Timestamp) -> float | None:
-    """Like `seconds_at`, for a single reading: return None for a date such as 02/03/2026, which has two meanings."""
+    """Convert a timestamp to Unix seconds, or return None if it is invalid or ambiguous.
+
+    In a date such as 02/03/2026, a single reading does not show whether the day or the month comes first.
+    """
     if isinstance(value, str) and (match := DATE.fullmatch(value.strip())) and len(match[1]) < 4:
         return None
     return seconds_at(value)

@@ -34,7 +34,10 @@ CLOCK: Final = r"(?:(\d+):)?(\d+):([0-5]\d(?:\.\d+)?)"
 """Matches MM:SS or HH:MM:SS."""
 DURATION: Final = r"\d+(\.\d+)?\s*(ms|min|[smhdw])(\s*\d+(\.\d+)?\s*(ms|min|[smhdw]))*"
 NODES: Final = 20_000
-"""The most values in a small document, to stop exponential alias expansion. A large one may have one per 4 bytes."""
+"""The limit on the number of values in a document, which stops exponential alias expansion.
+
+For a large document, the limit rises to one value per 4 bytes of text.
+"""
 
 
 class Lines:
