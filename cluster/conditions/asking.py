@@ -1,4 +1,7 @@
-"""Tells whether a filter explicitly selects the results of a named rule (condition), or matches them by accident."""
+"""Tells whether a subscriber has explicitly asked for the results of a named rule (condition).
+
+A filter can also match such a result by accident, through the result's other attributes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ def accepted_tree(spelling: str) -> Tree:
 
 
 def asks_for(filter: Tree, result: dict[str, Any]) -> bool:
-    """Return whether a filter selects a named rule's result on purpose, through the result's `condition` attribute."""
+    """Return whether a filter matches a rule's result because it tests the result's `condition` attribute."""
     if not evaluate(filter, result):
         return False
     if isinstance(filter, And | Or):

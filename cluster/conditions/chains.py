@@ -13,7 +13,9 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 
 def check_sources(definition: Definition, known: Mapping[str, Definition]) -> None:
-    """Validate a named rule's `of` list, which names the other rules (conditions) whose results it consumes.
+    """Validate the dependencies of a named rule (condition).
+
+    Its `of` list names the other conditions whose results it consumes.
 
     Raises:
         RefusedError: `of` forms a cycle or names an unknown condition, or the filter selects a condition without `of`.
@@ -31,7 +33,7 @@ def check_sources(definition: Definition, known: Mapping[str, Definition]) -> No
 
 
 def _cycle(definition: Definition, known: Mapping[str, Definition]) -> list[str]:
-    """Return the names on a cycle of rules that consume each other's results, through this one; [] if there is none."""
+    """Return the conditions that form a dependency cycle with `definition`, or [] if there is none."""
     paths = [[definition.name, source] for source in definition.of]
     seen = set()
     while paths:

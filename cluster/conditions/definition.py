@@ -48,7 +48,10 @@ from cluster.wire.results import (
 NAME: Final = re.compile(rf"(?!{SHARED_PREFIX})\w[\w.@:|/-]*")
 NAME_BYTES: Final = 100
 TEXT_BYTES: Final = 4096
-"""Maximum size of a named rule and its filter. Every change sends all definitions to every connection point."""
+"""Maximum size of the text that defines a named rule, including its filter.
+
+It is limited because every change sends all definitions to every connection point.
+"""
 MAX_SOURCES: Final = 16
 UNRESTRICTED: Final = "all"
 NOTICES: Final = ("restarted", "full", "forgotten", "retired", "ended")
@@ -67,7 +70,10 @@ def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimit
 
 
 def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definition:
-    """Define the hidden rule (condition) that serves all subscribers of the same `shared` rule. Raises FilterError.
+    """Return the definition of an internal rule that runs once for all clients that subscribe to the same `shared`
+    rule.
+
+    Raises FilterError if the text is invalid.
 
     `receives` is the subscriber's receive permission. It is hashed into the condition's name, so only users with the
     same permission share state.
@@ -82,7 +88,7 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
 
 
 def _without_carried(filter: str) -> str:
-    """Remove the MQTT subscription options that are stored in a filter as a final `or` branch that never matches.
+    """Return the filter without the MQTT subscription options that are embedded in it.
 
     A persistent MQTT session stores its subscription options in that branch (`mqtt/subscribing.py`), and they must not
     prevent it from sharing rule state with other subscribers.
@@ -124,7 +130,7 @@ def check_request(frame: Define) -> None:
 
 
 def check_device(device: Mapping[str, object]) -> None:
-    """Raise RefusedError unless these attribute values can identify a device to retire."""
+    """Validate the attribute values that identify a device in a request to retire it. Raises RefusedError."""
     are_values = all(type(name) is str and type(value) in (bool, int, float, str) for name, value in device.items())
     if not (are_values and 1 <= len(device) <= MAX_KEY_PARTS and len(repr(device)) <= TEXT_BYTES):
         reason = f"a device is named by 1 to {MAX_KEY_PARTS} attributes with their values, such as truck='T1'"
@@ -168,14 +174,19 @@ def _canonical(text: str, limits: FilterLimits, *, keeps_lifetime: bool) -> tupl
 
 
 def subscription_text(definition: Definition) -> str:
-    """Return the subscription text, `<filter> then <rule>`, that runs a named rule. The filter is restricted to what
-    the rule is permitted to receive and, if it consumes other rules' results, to those results.
+    """Return the text of the subscription that runs a named rule: `<filter> then <rule>`.
+
+    The filter is restricted to what the rule is permitted to receive. If the rule consumes other rules' results, the
+    filter is also restricted to those results.
     """
     return f"{text_of(_narrowed(definition))} then {definition.rule}"
 
 
 def check_subscription(definition: Definition, limits: FilterLimits) -> None:
-    """Raise FilterError if a named rule's filter, narrowed by its permission and inputs, is too large or never true."""
+    """Raise FilterError if a named rule's effective filter is too large or can never match.
+
+    The effective filter combines the rule's own filter, its receive permission, and the rules that it depends on.
+    """
     if definition.receives == "none":
         raise FilterNotPermittedError("never true: this user receives nothing")
     if definition.receives == UNRESTRICTED and not definition.of:
@@ -206,7 +217,9 @@ def _narrowed(definition: Definition) -> Tree:
 
 
 def per_attributes(definition: Definition) -> frozenset[str]:
-    """Return the attributes that a named rule groups by: a result has the same value as every reading behind it.
+    """Return the attributes by which a named rule groups its input.
+
+    For each of them, a result has the same value as all the readings that it was computed from.
 
     These are the plain attributes in `per`, because each key has separate state. Grid cells do not count, nor do names
     that `show` or the result's metadata overwrite. A chained condition has none, because its sources may mix readings
@@ -225,7 +238,10 @@ def _per_attributes(rule: str) -> frozenset[str]:
 
 
 def scope_of(receives: str) -> str:
-    """Return the tag that marks a rule's results with the permission it ran under: a hash, unless unrestricted."""
+    """Return a hash of a receive permission, or UNRESTRICTED if it allows everything.
+
+    A rule's results are tagged with this value, to show under which permission they were computed.
+    """
     return UNRESTRICTED if receives == UNRESTRICTED else digest(receives.encode())
 
 

@@ -76,7 +76,10 @@ class ResultWriter:
         self._notice_per = [name for name in self._per if name not in _restricted_attributes(definition.receives)]
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
-        """Convert a rule's result to a publication. `payload` and `accepted_us` are those of its reading or report."""
+        """Convert a rule's result to a publication.
+
+        `payload` and `accepted_us` come from the reading that caused the result, or from the rule's report.
+        """
         own = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
         key = self._replacing_key(facts, own) if valid_for_ms else ""

@@ -34,7 +34,7 @@ FRAME_BYTES: Final = 32 << 10
 
 
 def new_instance(generation: int, now_us: int) -> int:
-    """Return the publisher instance id, used for deduplication, for a new session that publishes a rule's results.
+    """Return a new publisher instance id, by which a rule's published results are deduplicated.
 
     The id includes the time. Otherwise subscribers that outlive a cluster's data would drop new results as duplicates.
     """
