@@ -22,9 +22,15 @@ from cluster.wire.columns import Column
 SAMPLE = 64
 """How many matches (hits) are sampled from each batch of publications, at about 0.1 microseconds each."""
 COUNTED_TOGETHER = 256
-"""Samples are counted once there are this many, because the fixed cost of counting dominates for small batches."""
+"""How many samples are buffered before they are counted.
+
+Counting has a fixed cost, which would dominate for small batches.
+"""
 HALF_SAMPLES = 1 << 13
-"""All counts are halved after this many sampled matches, which keeps them few enough to scan in a millisecond."""
+"""The number of samples after which all match counts are halved.
+
+Halving keeps the counts few enough to scan in a millisecond.
+"""
 SEEN_LEAST = 4
 REPORTED = 50
 MILLION = 1_000_000

@@ -53,7 +53,9 @@ class Metric:
     labels: tuple[str, ...]
     unit: str
     values: Mapping[str, str]
-    """For each value of the metric's last label, the key under which a process reports that series in `gauges()`.
+    """Maps each value of the metric's last label to the key under which processes report it.
+
+    These are the keys of `gauges()`.
 
     If the metric has no label after `slot`, the only entry is under "". The autoscaler supplies its own label values.
     """

@@ -92,7 +92,10 @@ class Measures:
             self.answered.clear()
 
     def _record_age(self, message: Publications | Batch | Result, count: int, now_us: int) -> None:
-        """Record how long ago a message's publications were accepted, estimated from one of their timestamps."""
+        """Record the latency of a message's publications since the broker accepted them.
+
+        The timestamp of one publication stands for all of them.
+        """
         self._messages += 1
         if self._age is not None and message.runs:
             run = message.runs[self._messages % len(message.runs)]
