@@ -129,7 +129,7 @@ _IN_DISCONNECT = {
 
 
 class TickTime(msgspec.Struct, gc=False):
-    """A shared placeholder for the time of the next periodic timer event (Tick). It holds 0 until that event.
+    """The time of the next timer tick, which is filled in when that tick happens and is 0 until then.
 
     Reads are stamped with the next Tick rather than the previous one. Otherwise a stall of this process would count as
     silence of the client.
@@ -170,13 +170,19 @@ class MqttConnection:
         self._is_in = self._is_idle = self._has_answers = False
         self._welcomed: Welcome | None = None
         self._listed = 0
-        """How many of a resumed session's subscriptions the connection point has yet to list (in Held frames)."""
+        """How many subscriptions of a resumed session are still to be received from the connection point.
+
+        They arrive in Held frames.
+        """
         self._identifiers = _NO_IDENTIFIERS
         """A persistent session's stored packet identifiers, until CONNACK is sent."""
         self._waiting: deque[Packet | BrokenStream] = deque()
         """Received packets that wait for the login to complete or for flow control credit."""
         self._backlog_bytes = 0
-        """The bytes received since the last time that neither the login nor a packet was waiting."""
+        """The bytes received since the connection last had no backlog.
+
+        A pending login counts as a backlog, as does any waiting packet.
+        """
         self._resumed: list[tuple[int, str]] = []
         """A resumed session's subscriptions that are not parsed yet."""
         self._deferred: list[ServerFrame] | None = None
@@ -184,7 +190,7 @@ class MqttConnection:
         self._expiry_s = 0
         """The session expiry interval; 0 ends the session with the connection."""
         self._heard: TickTime | None = None
-        """The first timer event after the client last sent data, from which its keep-alive is measured."""
+        """The time from which the keep-alive is measured: the first timer tick after the client last sent data."""
 
     @property
     def is_logged_in(self) -> bool:
@@ -204,7 +210,9 @@ class MqttConnection:
     # From the client ----------------------------------------------------------------------------------------------
 
     def received(self, data: bytes, now_us: int, next_tick: TickTime | None = None) -> bool:
-        """Handle bytes from the client. Return False if the caller only needs to collect new frames for the broker.
+        """Handle bytes from the client.
+
+        Returns False if nothing has changed except that there may be new frames for the broker to collect.
 
         Args:
             next_tick: The keep-alive restarts at this Tick; by default, at the next call of `tick`.
@@ -262,7 +270,10 @@ class MqttConnection:
         self._exchanges.flush()
 
     def _take_answers(self) -> None:
-        """Handle acknowledgements queued behind a blocked PUBLISH, so that a throttled client keeps receiving."""
+        """Handle the client's acknowledgements ahead of its other waiting packets.
+
+        Otherwise a client whose PUBLISH is blocked by flow control would stop receiving messages.
+        """
         if self._has_answers:
             self._has_answers = False
             answers = [packet for packet in self._waiting if isinstance(packet, _ANSWERS)]
@@ -368,7 +379,9 @@ class MqttConnection:
     # From the connection point ------------------------------------------------------------------------------------
 
     def encode_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bytes:
-        """Encode notifications as QoS 0 packets that the caller writes at once. No Consumed frame counts them.
+        """Encode notifications as QoS 0 packets, for the caller to write directly to the socket.
+
+        They bypass flow control, so no Consumed frame counts them.
 
         The arguments are columns of a Notify frame. Returns no bytes if `handle_frame` must handle the notifications.
         """
@@ -495,7 +508,10 @@ class MqttConnection:
         self.link.to_broker.insert(0, stored)
 
     def check_will(self, authorise: Callable[[bytes], object]) -> None:
-        """Log the client's will if `authorise` raises NotPermittedError for it. Call this before CONNACK is sent."""
+        """Log a refusal if the client is not permitted to publish its will. Call this before CONNACK is sent.
+
+        `authorise` raises NotPermittedError in that case.
+        """
         self._publishing.check_will(authorise)
 
     def _bye(self, frame: Bye) -> None:

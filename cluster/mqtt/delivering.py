@@ -125,7 +125,11 @@ class Delivering:
         facts: Facts | None,
         position: int = 0,
     ) -> dict[str, PublishPacket]:
-        """Return a notification's PUBLISH packets, one per group of subscriptions. `mark` holds its delivery flags."""
+        """Return the PUBLISH packets that deliver one notification to the client.
+
+        There is one packet per group of subscriptions that can share it. `mark` holds the notification's delivery
+        flags.
+        """
         topic, content = _message(attributes, publisher)
         if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
             return {}  # an SDK client must not impersonate the broker
@@ -178,7 +182,10 @@ class Delivering:
         return copies
 
     def _receiver(self, number: int, position: int) -> MqttSubscription | None:
-        """Return the subscription that a match is delivered to. A closed one gets only retransmissions [3.10.4-3]."""
+        """Return the subscription that should receive a notification, or None.
+
+        A closed subscription receives only retransmissions [3.10.4-3].
+        """
         subscribing = self._subscribing
         closed = subscribing.closed.get(number)
         if closed is not None and self._exchanges.has_begun(position, closed.copy_name(self._link.separate_copies)):

@@ -28,8 +28,10 @@ IN_FLIGHT_MAX = 100
 """Maximum unacknowledged QoS 1 and 2 messages sent to a client that sets no Receive Maximum."""
 IDENTIFIERS = 65_535
 STORED = 4096
-"""Above this many packet identifiers in use, a persistent session frees each one as soon as its delivery completes,
-instead of keeping it to detect a redelivery.
+"""The number of packet identifiers in use above which a persistent session frees them early.
+
+Normally the identifier of a completed delivery is kept, to detect a redelivery. Above this number, it is freed as soon
+as the delivery completes.
 """
 CHANGES_PER_FRAME = 64
 ALIAS_BYTES = 1 << 20
@@ -68,20 +70,32 @@ class Exchanges:
         self._in_flight: dict[int, _OpenNotification] = {}
         """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
         self._earlier: dict[int, dict[int, int]] = {}
-        """Packet identifiers used on earlier connections, by queue position and then by which copy of the message."""
+        """The packet identifiers that earlier connections used for each notification, by queue position.
+
+        A notification can be sent as several PUBLISH packets. The inner key tells these copies apart.
+        """
         self._waiting: deque[tuple[PublishPacket, int, _OpenNotification, int]] = deque()
-        """Packets that wait for the client's Receive Maximum: (packet, id of this copy, notification, since µs)."""
+        """PUBLISH packets that are held back because the client's Receive Maximum is reached.
+
+        Each entry is (packet, id of this copy of the notification, notification, time of queueing in µs).
+        """
         self._done: list[int] = []
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
         self._freed: list[int] = []
         self._unstored: dict[int, SentMessage | None] = {}
         """Changes to the packet identifiers' state that have not yet been sent to the connection point for storage."""
         self._blocked: dict[int, list[bytes]] = {}
-        """Packets that wait for a disk write, by write request number. Key 0: the write is not requested yet."""
+        """Outgoing packets that wait for a disk write, by the number of the write request.
+
+        The key is 0 if the write has not been requested yet.
+        """
         self._consumed = self._last_id = 0
 
     def resume(self, sent: Mapping[int, SentMessage], gone: list[int]) -> None:
-        """Restore unfinished QoS handshakes after a reconnect. Queue positions in `gone` will not be redelivered."""
+        """Restore the unfinished QoS 1 and 2 handshakes after a reconnect.
+
+        `gone` has the queue positions of the notifications that will not be redelivered.
+        """
         self._sent.update(sent)
         for packet_id, one in sent.items():
             self._earlier.setdefault(one.position, {})[one.copy] = packet_id
@@ -91,7 +105,10 @@ class Exchanges:
     # Sending ------------------------------------------------------------------------------------------------------
 
     def send(self, position: int, packets: Mapping[str, PublishPacket]) -> None:
-        """Send one notification as zero or more PUBLISH packets, whose keys identify them on redelivery."""
+        """Send the PUBLISH packets of one notification. There may be none.
+
+        Each packet's key in `packets` identifies it if the notification is redelivered.
+        """
         notification = _OpenNotification(position)
         earlier = self._earlier.pop(position, {})
         for name, packet in packets.items():
@@ -114,7 +131,10 @@ class Exchanges:
         self._send_waiting()
 
     def has_begun(self, position: int, name: str) -> bool:
-        """Return whether an earlier connection sent the PUBLISH that `send` would get under this position and key."""
+        """Return whether a PUBLISH was already sent on an earlier connection.
+
+        The packet is identified as in `send`, by its notification's position and its key `name`.
+        """
         return crc32(name.encode()) in self._earlier.get(position, ())
 
     @property
@@ -140,7 +160,10 @@ class Exchanges:
         self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
 
     def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
-        """Finish an earlier connection's handshakes whose PUBLISH is not resent. QoS 2 still needs a PUBREL."""
+        """Finish the QoS handshakes that an earlier connection left open, without resending their PUBLISH.
+
+        A QoS 2 handshake still needs a PUBREL.
+        """
         for packet_id in earlier.values():
             if self._sent[packet_id].due in _QOS_2_ANSWERS:
                 notification.unfinished += 1

@@ -11,13 +11,18 @@ from cluster.mqtt.reasons import Reason
 from cluster.wire.frames import ClientFrame
 
 RECEIVE_MAXIMUM = 20
-"""The Receive Maximum that CONNACK announces. It is not enforced, because MQTT.js and other clients ignore it, and the
-publish window already bounds a client's unacknowledged messages.
+"""The Receive Maximum that CONNACK announces.
+
+It is not enforced, because MQTT.js and other clients ignore it, and the publish window already bounds a client's
+unacknowledged messages.
 """
 TOPIC_ALIASES = 10
 """Maximum number of topic aliases that a client may define."""
 ENCODING_BYTES = 8192
-"""Space in an encoded publication for the names of the attributes that carry the payload, and of its properties."""
+"""The bytes allowed for overhead when an MQTT message is encoded as a publication.
+
+The overhead is the names of the attributes that carry the payload and its properties.
+"""
 
 
 class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,9 +13,15 @@ from cluster.wire.frames import EndTurn
 
 CHUNK_CHARACTERS = 3000
 TEXT_CHARACTERS = 25
-"""Other clients run after CHUNK_CHARACTERS are parsed (3 to 6 ms). Each topic filter counts TEXT_CHARACTERS extra."""
+"""The fixed cost of parsing one topic filter, expressed in characters.
+
+It is added to the filter's length. Other clients are served after every CHUNK_CHARACTERS, which take 3 to 6 ms.
+"""
 USUAL_CHARACTERS = 100
-"""Topic filters longer than this cost the client 1 µs of its parsing time quota per character, even if refused."""
+"""The length above which a topic filter is charged to the client's parsing time quota.
+
+The charge is 1 µs per character, even if the filter is refused.
+"""
 
 
 def chunk_size(lengths: Iterable[int]) -> int:
@@ -45,7 +51,10 @@ class ParseBudget:
         return self._request is not None
 
     def count(self, lengths: Iterable[int], *, is_free: bool = False) -> None:
-        """Count parsed topic filters, and yield to other clients when due. Long ones cost quota unless `is_free`."""
+        """Count parsed topic filters, and let other clients run if this connection has parsed enough.
+
+        Long filters are also charged to the client's parsing time quota, unless `is_free`.
+        """
         for length in lengths:
             self._characters += TEXT_CHARACTERS + length
             if length > USUAL_CHARACTERS and not is_free:
@@ -56,6 +65,9 @@ class ParseBudget:
             self._characters = self._cost_us = 0
 
     def done(self, request: int) -> None:
-        """Let parsing continue if `request` is the one with which the connection yielded to other clients."""
+        """Resume parsing if this reply ends the connection's pause for other clients.
+
+        `request` is the number of the request that the connection point has answered.
+        """
         if request == self._request:
             self._request = None

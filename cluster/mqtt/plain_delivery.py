@@ -33,7 +33,10 @@ PLAIN_BYTES: Final = (1 << 14) - 1
 _NAMES = dict.fromkeys((CONTENT, "topic", CONTINUED, SHARED_ATTRIBUTE), object)
 _Parts = TypedDict("_Parts", _NAMES, total=False)  # type: ignore[misc]
 _parts: msgspec.msgpack.Decoder[list[dict[str, object]]] = msgspec.msgpack.Decoder(list[_Parts])
-"""Decodes only what the fast encoder needs: the content, the topic, and two markers that rule out its use."""
+"""A decoder for only those attributes of a publication that the fast encoder needs.
+
+These are the content, the topic, and two markers whose presence rules out the fast encoder.
+"""
 
 _FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
     (granted, keeps_retain): {
@@ -70,7 +73,10 @@ class _PacketForm(msgspec.Struct, frozen=True, eq=False, gc=False):
     echo: bytes = b""
     properties: bytes = b""
     copy: int = 0
-    """The checksum of `MqttSubscription.copy_name`."""
+    """Tells this subscription's PUBLISH apart from other copies of the same notification.
+
+    It is the checksum of `MqttSubscription.copy_name`.
+    """
 
 
 _NO_FORM = _PacketForm()
@@ -83,7 +89,7 @@ class PlainPackets(msgspec.Struct, frozen=True, gc=False):
     packets: list[bytes | PlainQos1]
     """The PUBLISH for each notification: bytes for QoS 0, and empty bytes where the fast encoder does not apply."""
     joined: bytes = b""
-    """All packets as one piece if every notification is plain and has QoS 0; otherwise empty."""
+    """All packets concatenated, if the fast encoder has encoded every notification with QoS 0; otherwise empty."""
 
 
 def plain_packets(
@@ -101,7 +107,10 @@ def plain_packets(
 
 
 def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLink) -> list[bytes]:
-    """Encode a new subscription's retained messages. Return no packets unless all are plain and have QoS 0."""
+    """Encode a new subscription's retained messages as PUBLISH packets.
+
+    Returns [] unless the fast encoder can handle all of them and all have QoS 0.
+    """
     held = subscribing.by_number.get(frame.number)
     if held is None or not frame.runs:
         return []
@@ -116,7 +125,10 @@ def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLin
 
 @lru_cache(maxsize=8)
 def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) -> PlainPackets:
-    """Encode publications as PUBLISH packets. `numbers` has each publication's one subscription, or _SEVERAL."""
+    """Encode publications as PUBLISH packets.
+
+    `numbers` has the subscription that each publication matches, or _SEVERAL if it matches more than one.
+    """
     try:
         publications = decode(_parts, _array_head(_ARRAY, len(numbers) // 4) + payload)
     except CodecError:

@@ -70,7 +70,10 @@ class _Unanswered(msgspec.Struct, gc=False):
     """A QoS 1 or 2 message whose PUBACK or PUBREC has not been sent yet."""
 
     sequence: int
-    """The publication's sequence number; 0 if nothing was published, so the reply only waits for earlier replies."""
+    """The publication's sequence number, or 0 if nothing was published.
+
+    With 0, the reply only has to wait for the replies to earlier messages.
+    """
     packet_id: int
     qos: int
     clearing: int = 0
@@ -107,7 +110,10 @@ class MqttPublishing:
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None
         self._repeating: tuple[int, int] | None = None
-        """(request, packet identifier) of a retransmitted QoS 2 message being republished. Later packets wait."""
+        """The retransmitted QoS 2 message that is being published again, as (request number, packet identifier).
+
+        Later packets wait until it is done.
+        """
         self._packed: tuple[PublishPacket, bytes] | None = None
         """The packet that waits for credit, with its encoded publication."""
         self._will: tuple[PublishPacket, bytes] | None = None
@@ -185,7 +191,11 @@ class MqttPublishing:
             self._to_be_released[packet.packet_id] = False
 
     def _repeat(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
-        """Republish a QoS 2 message from an earlier connection, or just reply if it is known to be acknowledged."""
+        """Handle a QoS 2 message that the client has retransmitted after a reconnect.
+
+        It is published again, unless the broker is known to have acknowledged it. In that case the client only gets the
+        reply.
+        """
         if earlier.is_acknowledged:
             self._await_answer(packet, 0)
             self._answer()
@@ -277,7 +287,10 @@ class MqttPublishing:
                 self._log("publication not retained", topics.get(sequence, ""), text)
 
     def done(self, request: int, refusal: str = "", *, has_deleted: bool = False) -> None:
-        """Handle the broker's reply to a request, if publishing made it. `refusal` is the error text, or ""."""
+        """Handle the broker's reply to a request. `refusal` is the error text, or "".
+
+        Replies to requests that have nothing to do with publishing are ignored.
+        """
         if self._repeating is not None and request == self._repeating[0]:
             self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
             self._repeating = None
@@ -352,7 +365,10 @@ class MqttPublishing:
         self._will = packet, self._pack(packet)
 
     def check_will(self, authorise: Callable[[bytes], object]) -> None:
-        """Log a will for which `authorise` raises NotPermittedError. The will is kept, since the role may change."""
+        """Log a refusal if the client is not permitted to publish its will.
+
+        `authorise` raises NotPermittedError in that case. The will is kept, since the client's role may change.
+        """
         if self._will is not None:
             packet, data = self._will
             try:

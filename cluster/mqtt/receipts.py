@@ -56,7 +56,10 @@ class Receipts:
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
     def await_acknowledgement(self, packet: PublishPacket) -> None:
-        """If this QoS 2 message has the retain flag, note that its acknowledgement must be persisted later."""
+        """Remember a retained QoS 2 message, so that its acknowledgement is written to disk when it arrives.
+
+        Does nothing for a message without the retain flag.
+        """
         if packet.retain:
             self._retained.add(packet.packet_id)
 

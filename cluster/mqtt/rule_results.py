@@ -47,7 +47,7 @@ def result_topic(facts: Facts, topic_filter: str, topic: str) -> str:
 
 
 def skip_notice(frame: Skipped, topic_filter: str) -> tuple[str, bytes] | None:
-    """Return the topic and payload of a notice about skipped readings, or None if the notice would do harm.
+    """Return the topic and payload of a notice that a rule has skipped readings, or None to send no notice.
 
     MQTT has no channel besides messages. So a notice is withheld where it could be mistaken for a reading, and where it
     is routine: a topic filter often matches messages that are not meant for a rule which otherwise works.

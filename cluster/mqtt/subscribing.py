@@ -50,11 +50,17 @@ _REASONS = {
 _NOT_PERMITTED = "never true: this user receives"
 """Prefix of the refusal text when the user's permission excludes a filter. This case has no error code of its own."""
 _AT_LIMIT = "subscriptions are open"
-"""The end of the refusal text at the subscription limit. Only the text identifies it, as the error code is shared."""
+"""The end of the error text for a client that has too many subscriptions.
+
+This case is recognised by its text, because it has no error code of its own.
+"""
 
 
 _CARRIED = " or not true and mqtt == "
-"""A never-true clause appended to a stored filter. The original MQTT subscription follows it, in base64."""
+"""The marker with which the original MQTT subscription is embedded in a stored filter.
+
+It is a clause that is never true. The subscription follows it, in base64.
+"""
 
 
 UNANSWERED = 100
@@ -132,7 +138,10 @@ class Subscribing:
         self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = {}
         """For each pending request: its SUBACK or UNSUBACK, its index there, and the subscription being opened."""
         self._seconds: dict[str, int] = {}
-        """By topic filter text, the temporary subscription that fetches retained messages after a resubscribe."""
+        """The numbers of the temporary subscriptions that fetch retained messages, by topic filter text.
+
+        One is opened when the client subscribes again to a topic filter that it already has.
+        """
         self._closing: dict[int, int] = {}
         self._unfinished: _Answer | None = None
         """The pending SUBACK of a SUBSCRIBE whose topic filters are only partly parsed."""
@@ -281,7 +290,10 @@ class Subscribing:
             self._close(self._seconds.pop(held.asked.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
-        """Handle an UNSUBSCRIBE. Raises ViolationError for a malformed topic filter; long lists are checked in part."""
+        """Handle an UNSUBSCRIBE. Raises ViolationError for a malformed topic filter.
+
+        In a long list, only the first topic filters are validated.
+        """
         answer = _Answer(packet.packet_id, [], is_closing=True)
         named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
         for held in self.by_text.values():

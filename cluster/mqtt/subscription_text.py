@@ -42,7 +42,10 @@ _ENCODED = re.compile(r"%(2F|2B|23|25)", re.IGNORECASE)
 _WHOLLY_ENCODED = re.compile(r"(?:[A-Za-z0-9\-_.!~*'()]|%[0-9A-Fa-f]{2})*")
 _OPERATOR = re.compile("(>=|<=|>|<|=)")
 _SUFFIX = re.compile(r"\?(?![/?]|\Z)")
-"""A `?` that can start a content filter, because it does not end a topic level."""
+"""Finds a `?` in a topic filter that may start a content filter.
+
+A `?` does not qualify if it ends a topic level or is followed by another `?`.
+"""
 _LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\$\w|\w\(")
 """Signs of a filter: a comparison, a rule, a context variable or a function call."""
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
@@ -63,7 +66,7 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     rule: str = ""
     """The subscription's stateful rule (the text after `then`), or ""."""
     warning: str = ""
-    """Why the text after a `?` is treated as part of the topic, if it may have been meant as a filter; or ""."""
+    """A warning that the text after a `?` looks like a filter but is treated as part of the topic, or ""."""
 
     @property
     def ended_by(self) -> tuple[str, ...]:
