@@ -45,7 +45,9 @@ from cluster.index.machine import (
 from cluster.index.structures import B_CAPACITY, B_COUNT, B_ITEMS, B_RESIDUE, CODES_BYTES, FAN
 
 _DENSE = 16
-"""The whole match bitmap is scanned once an R-tree leaf yields more than one match per this many sections of it.
+"""The match density at which the whole match bitmap is scanned, instead of only its flagged sections.
+
+This happens once an R-tree leaf yields more than one match per this many sections.
 
 With 48, the geofence workload spent 40 % of its time scanning 400 leaves for 20 hits.
 """
@@ -63,7 +65,10 @@ def hit(m: int, slot: int, conjunction: int) -> None:
 
 @compiled
 def _hit_many(m: int, slot: int, items: int, mask: int, count: int) -> None:
-    """Mark the R-tree leaf entries in `mask` as matches, without flagging bitmap sections: all will be scanned."""
+    """Mark the R-tree leaf entries in `mask` as matches.
+
+    Unlike `hit`, this does not flag their sections of the match bitmap, because the whole bitmap will be scanned.
+    """
     bits = m + O_BITS + BITS_STEP * slot
     if count_bits(mask) == count:
         for place in range(count):
@@ -80,7 +85,10 @@ def _hit_many(m: int, slot: int, items: int, mask: int, count: int) -> None:
 
 @compiled
 def _at_most(at: int, count: int, value: float) -> int:
-    """Return a bitmask of which of `count` doubles are <= the value. Higher bits are undefined."""
+    """Compare `count` doubles with a value, and return a bitmask of those that are <= it.
+
+    The bits from `count` upwards are undefined.
+    """
     if count > 32:
         return less_equal_64(at, value)
     if count > 16:
@@ -92,7 +100,10 @@ def _at_most(at: int, count: int, value: float) -> int:
 
 @compiled
 def _at_least(at: int, count: int, value: float) -> int:
-    """Return a bitmask of which of `count` doubles are >= the value. Higher bits are undefined."""
+    """Compare `count` doubles with a value, and return a bitmask of those that are >= it.
+
+    The bits from `count` upwards are undefined.
+    """
     if count > 32:
         return greater_equal_64(at, value)
     if count > 16:

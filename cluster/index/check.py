@@ -89,7 +89,10 @@ class _Checker:
         return float(struct.unpack_from("<d", self._map, place)[0])
 
     def _own(self, cell: int) -> int:
-        """Return the offset of the memory block that the word `cell` points to, checking that it has no other owner."""
+        """Follow the pointer at offset `cell`, and check that no other pointer owns the same memory block.
+
+        Returns the block's offset.
+        """
         ref = self._get(cell)
         assert ref >= at.POOL, f"cell {cell:#x} holds no block"
         assert ref not in self._blocks, f"block {ref:#x} has two owners"

@@ -1,4 +1,6 @@
-"""Chooses the R-tree (cluster) that indexes each conjunction of a filter, by the lowest estimated matching cost.
+"""Chooses the R-tree in which each AND clause (conjunction) of a filter is cheapest to match.
+
+An R-tree and its key are called a cluster. The choices are:
 
     FULL    the cluster key has all the conjunction's predicates and range columns. A cluster visit has a fixed
             cost, so this pays off when many conjunctions (siblings) share the key
@@ -205,7 +207,10 @@ def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
 
 @compiled
 def _plan(m: int, record: int) -> None:
-    """Copy a conjunction's tests to the scratch area S_PLAN, and hash them, ignoring the values of range bounds."""
+    """Collect a conjunction's predicates and ranges, in preparation for choosing its R-tree.
+
+    They are copied to the scratch area S_PLAN, along with a hash that ignores the values of the range bounds.
+    """
     plan = m + S_PLAN
     predicates = 0
     ranges = 0
@@ -248,7 +253,10 @@ def _plan(m: int, record: int) -> None:
 
 @compiled
 def _counter(m: int) -> int:
-    """Return the address that counts conjunctions equal to the one being indexed, apart from their range bounds."""
+    """Return the address of the counter of conjunctions that are similar to the one being indexed.
+
+    Conjunctions are similar if they differ only in the values of their range bounds.
+    """
     return m + COUNTERS + 4 * (load64(m + S_PLAN + _SIGNATURE) & (_COUNTERS - 1))
 
 
@@ -265,7 +273,10 @@ def _best_predicate(m: int) -> int:
 
 @compiled
 def _full_cost(m: int) -> float:
-    """Estimate the matching cost of indexing the conjunction under all its predicates and ranges (choice FULL)."""
+    """Estimate a conjunction's matching cost if all its predicates and ranges form the index key.
+
+    This is the choice FULL.
+    """
     plan = m + S_PLAN
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
@@ -314,7 +325,10 @@ def _one_range_cost(m: int, index: int) -> float:
 
 @compiled
 def _choose(m: int) -> None:
-    """Choose the cheapest key under which to index the conjunction in the scratch area S_PLAN, and store it there."""
+    """Choose the index key with the lowest estimated matching cost for a conjunction.
+
+    The conjunction is read from the scratch area S_PLAN, and the choice is stored there.
+    """
     plan = m + S_PLAN
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
@@ -345,7 +359,10 @@ def _choose(m: int) -> None:
 
 @compiled
 def _put_range(m: int, index: int, columns: int) -> int:
-    """Add a numeric range to the R-tree key and entry being built, one column per bound. Return the column count."""
+    """Add a numeric range to the R-tree entry that is being built, and to the tree's key.
+
+    Each finite bound takes one column. Returns the new number of columns.
+    """
     key = m + S_KEY
     start = key + KEY_WORDS + 8 * load32(key + KEY_COUNTS + 4)
     place = m + S_PLAN + _RANGES + _BYTES_RANGE * index
@@ -363,7 +380,9 @@ def _put_range(m: int, index: int, columns: int) -> int:
 
 @compiled
 def _make_key(m: int) -> int:
-    """Build the key of the R-tree chosen for a conjunction (in S_KEY), and the conjunction's bounds (in S_VALUES).
+    """Build the key that identifies the R-tree chosen for a conjunction.
+
+    The key is written to S_KEY, and the conjunction's bounds to S_VALUES.
 
     Returns `guard << 1 | has_residue`. The guard is an index into LIVE that is tested before verifying the record: the
     next most selective equality, an attribute's presence, or 0 (always true).
@@ -449,7 +468,10 @@ def _enter(m: int, conjunction: int) -> None:
 
 @compiled
 def unfile(m: int, conjunction: int) -> None:
-    """Remove a conjunction from its R-tree, and from the count of those that differ only in their range bounds."""
+    """Remove a conjunction from its R-tree.
+
+    Also decrements the count of the conjunctions that differ from it only in their range bounds.
+    """
     _plan(m, load64(m + C_RECORD + 8 * conjunction))
     at = _counter(m)
     store32(at, load32(at) - 1)
@@ -526,7 +548,9 @@ def _sweep_is_due(m: int) -> bool:
 
 @compiled
 def sweep(m: int, steps: int) -> bool:
-    """Reconsider where up to `steps` conjunctions are indexed, if a pass over all of them is due or in progress.
+    """Do one step of the background pass that moves conjunctions to cheaper R-trees.
+
+    It examines up to `steps` conjunctions, and does nothing unless a pass is due or in progress.
 
     Returns whether the sweep has more to do.
     """

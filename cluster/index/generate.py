@@ -133,7 +133,10 @@ def _short(name: re.Match[str]) -> str:
 
 
 def _plain(function: Callable[..., int], native: str) -> str:
-    """Return the IR of a C wrapper for a numba function. An exception (the index is full) aborts the process."""
+    """Return the LLVM IR of a C wrapper for a numba function.
+
+    The wrapper aborts the process if the function raises an exception, which means that the index is full.
+    """
     count = function.__code__.co_argcount
     word, status, exception = ir.IntType(64), ir.IntType(32), ir.IntType(8).as_pointer()
     module = ir.Module()

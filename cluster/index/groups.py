@@ -73,7 +73,10 @@ _ALL_SLOTS = (1 << SLOTS) - 1
 
 @compiled
 def take_columns(m: int, words: int, columns: int) -> int:
-    """Point the search at 16 publications' values. Return a bitmask of those with every number the tree tests."""
+    """Prepare to search an R-tree for 16 publications, by locating their values of the tree's attributes.
+
+    Returns a bitmask of the publications that have a number for each of those attributes.
+    """
     slots = _ALL_SLOTS
     for column in range(columns):
         word = load64(words + 8 * column)
@@ -139,7 +142,10 @@ def search(m: int, root: int, height: int, words: int, columns: int, slots: int,
 
 @compiled
 def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole: int, payload: int) -> None:
-    """Record an R-tree leaf's matches. Publications in bitmask `slots` are tested; in `whole`, all entries match."""
+    """Match the entries of an R-tree leaf against up to 16 publications, and record the matches.
+
+    `slots` is a bitmask of the publications to test. `whole` is a bitmask of those known to match every entry.
+    """
     rest = slots | whole
     if rest & (rest - 1) == 0 or load32(leaf + B_CAPACITY) != FAN:
         while rest:
@@ -200,7 +206,10 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
 
 @compiled
 def _look_up(m: int) -> None:
-    """Find the subscriptions behind the last R-tree leaf's matches, and prefetch the memory that will record them."""
+    """Look up the subscriptions of the matches found in the last R-tree leaf.
+
+    Also prefetches the memory in which `_mark_looked_up` will record them.
+    """
     count = load64(m + _FOUND_COUNT)
     for index in range(count):
         word = load64(m + _FOUND_ENTRIES + 8 * index)
@@ -213,7 +222,10 @@ def _look_up(m: int) -> None:
 
 @compiled
 def _mark_looked_up(m: int) -> None:
-    """Record which of the 16 publications match each subscription that `_look_up` found, as a bitmask in O_MARKS."""
+    """Record the pending matches, as one bitmask of publications per subscription.
+
+    `_look_up` has found the subscriptions. The bitmasks are in O_MARKS.
+    """
     for index in range(load64(m + _POSITIONS_COUNT)):
         word = load64(m + _FOUND_POSITIONS + 8 * index)
         at = m + O_MARKS + 2 * (word >> SLOTS)
@@ -235,7 +247,9 @@ def _compare(m: int, leaf: int, columns: int, full: int, slots: int) -> None:
 
 @compiled
 def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
-    """Recheck the candidate entries whose quantised bound ties with a publication's value, and drop non-matches.
+    """Remove the false matches that comparing quantised values has left in an R-tree leaf.
+
+    Only the entries whose quantised bound equals the publication's quantised value are rechecked.
 
     Fine codes are compared first. The remaining exact bounds are rarely cached, so they are prefetched in a separate
     pass.

@@ -77,8 +77,9 @@ class Hits:
         return self.subscription
 
     def head(self) -> int | bytes:
-        """Return a C struct, as bytes or as its address, that gives compiled code the number of matches and the
-        addresses of their arrays. It is valid while this object is alive.
+        """Return the C struct through which compiled code reads these matches, as bytes or as an address.
+
+        It holds the number of matches and the addresses of their arrays, and is valid while this object is alive.
         """
         return struct.pack("<4q", self.count, self.run_count, address(self.subscription), address(self.runs))
 

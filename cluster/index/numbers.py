@@ -1,4 +1,6 @@
-"""Allocates ids for the index's predicates, attributes and R-trees, which have too many references to be renumbered.
+"""Allocates the ids of the index's predicates, attributes and R-trees.
+
+These ids never change, because too many references would have to be updated.
 
 Freed ids go on a doubly linked free list and are reused first. Free ids at the top of the range are dropped
 incrementally, so that the tables shrink.
@@ -42,7 +44,10 @@ def give_back(m: int, highest: int, free: int, nexts: int, befores: int, number:
 
 @compiled
 def forget(m: int, highest: int, free: int, nexts: int, befores: int, most: int) -> bool:
-    """Lower the highest allocated id while that id is free, at most `most` times. Return whether more may remain."""
+    """Shrink the id range by dropping up to `most` free ids from its end.
+
+    Returns whether there may be more to drop.
+    """
     for _ in range(most):
         last = load64(m + highest)
         if last == 0 or not load32(m + nexts + 4 * last) & _FREE:

@@ -1,4 +1,6 @@
-"""Parses a filter's msgpack-encoded normal form into the operations from which `records.build` stores it.
+"""Parses a msgpack-encoded filter into the intermediate format from which the index stores it.
+
+The input is the filter's normal form, and `records.build` reads the output.
 
 The parser is safe on arbitrary bytes. It accepts what `encode_normal` writes, and nothing that `decode_normal` rejects.
 It changes the index only by interning attribute names, which `predicates.settle` frees again if they stay unused.

@@ -19,11 +19,17 @@ _MARK = b"POLYGON"
 """Every encoded normal form with a polygon contains these bytes."""
 
 PolygonFilter = tuple[NormalForm, list[Area]]
-"""A normal form with polygons, and its areas. Holding the areas keeps `area_of` from parsing them again."""
+"""A filter in normal form, together with its parsed polygons.
+
+Holding the polygons keeps `area_of` from parsing them again.
+"""
 
 
 def without_polygons(encoded: bytes) -> tuple[bytes, PolygonFilter | None]:
-    """Return an encoded filter that matches at least as much and has no polygons, and what must then be verified.
+    """Remove the polygon tests from an encoded filter.
+
+    Returns the wider filter that remains, and the original against which its matches must be verified. The latter is
+    None if there are no polygons.
 
     Raises:
         CodecError: The normal form is malformed.
@@ -37,7 +43,10 @@ def without_polygons(encoded: bytes) -> tuple[bytes, PolygonFilter | None]:
 
 
 def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, PolygonFilter]) -> Hits:
-    """Return the hits without those whose subscription is in `filters` and does not match exactly."""
+    """Return the matches without the false positives of polygon filters.
+
+    `filters` has the exact filter of each subscription that contains a polygon.
+    """
     subscriptions = hits.ids().tolist()
     if filters.keys().isdisjoint(subscriptions):
         return hits

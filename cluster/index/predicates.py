@@ -126,7 +126,10 @@ def find_attribute(m: int, key: int, address: int, length: int) -> int:
 
 @compiled
 def add_attribute(m: int, address: int, length: int) -> int:
-    """Intern an attribute name and return its id. `settle` frees a new attribute unless it gets a reference."""
+    """Intern an attribute name and return its id.
+
+    A new attribute must get a reference, or the next call of `settle` frees it.
+    """
     key = hash_bytes(address, length, address + length)
     attribute = find_attribute(m, key, address, length)
     if attribute:
@@ -217,7 +220,10 @@ def find_predicate(m: int, meta: int, key: int, hash32: int, address: int, lengt
 
 @compiled
 def find_equal(m: int, attribute: int, kind: int, bits: int, text_hash: int, address: int) -> int:
-    """Return the id of the predicate `attribute == value`, or 0. A string's `bits` are `offset | length << 32`."""
+    """Return the id of the predicate `attribute == value`, or 0 if there is none.
+
+    The value is given as `kind` and `bits`. For a string, `bits` is `offset | length << 32`.
+    """
     if kind == TEXT:
         meta = EQUAL | TEXT << 8 | attribute << 16
         hash32 = predicate_key(attribute, TEXT, text_hash) & _LOW_32

@@ -1,4 +1,6 @@
-"""The main matching loop, which finds each publication's matching subscriptions in three phases:
+"""The main matching loop, which finds the subscriptions that each publication matches.
+
+It has three phases:
 
     set     look up the attributes, and mark the true predicates (`setting.py`)
     search  search the clusters filed under those predicates and attributes, and the unkeyed clusters (`blocks.py`)
@@ -83,9 +85,10 @@ def _is_for_groups(key: int) -> bool:
 
 @compiled
 def _visit(m: int, slot: int, first: int, payload: int) -> int:
-    """Search a list of R-trees for one publication, skipping those that are searched for 16 publications at once.
+    """Search a linked list of R-trees for one publication's matches.
 
-    Returns the number of hits, including duplicates.
+    Trees with only numeric ranges are skipped, because `_search_group` searches them. Returns the number of hits,
+    including duplicates.
     """
     stamp = load64(m + H_STAMP)
     hits = 0
@@ -208,7 +211,10 @@ def _count_leaf(m: int, slot: int, leaf: int) -> int:
 
 @compiled
 def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> int:
-    """Output the subscription ids marked in one section of the match bitmap one by one, writing nothing beyond them."""
+    """Output the subscription ids that are marked in one section of the match bitmap, and clear the section.
+
+    The ids are copied one by one, so nothing is written beyond them. Returns the next output row.
+    """
     base = m + O_SUBSCRIPTION + 8 * _LEAF * leaf
     for index in range(_LEAF // 64):
         word = m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index)
@@ -254,7 +260,10 @@ def _read_together(m: int, slots: int, subscriptions: int) -> None:
 
 @compiled
 def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> int:
-    """Record the output row at which one client's matches for a publication start. Return the count of such records."""
+    """Record where one client's matches for a publication start in the output.
+
+    Such a record is called a run. Returns the new number of runs.
+    """
     at = runs + RUN_BYTES * count
     store64(at, publication)
     store64(at + 8, client)
@@ -266,7 +275,9 @@ def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> 
 def _read_mixed(
     m: int, slot: int, leaf: int, publication: int, runs: int, count: int, client: int, row: int
 ) -> tuple[int, int]:
-    """Record where each client's matches start, for a match bitmap section that spans several clients.
+    """Group the matches in one section of the match bitmap by client, recording where each group starts.
+
+    This is for a section that spans several clients.
 
     `client` is the previous hit's client, or -1. Returns the new number of runs and the last hit's client.
     """
@@ -285,9 +296,9 @@ def _read_mixed(
 
 @compiled
 def _take_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int, later: bool, few: bool) -> int:
-    """Output the ids marked in one match bitmap section, or only count them if `later`. Return the next output row.
+    """Output the matching subscription ids of one section of the match bitmap, and return the next output row.
 
-    `few` selects the one-by-one reader, which is faster for one or two hits.
+    With `later`, the ids are only counted. `few` selects the one-by-one reader, which is faster for one or two hits.
     """
     if later:
         return row + _count_leaf(m, slot, leaf)
@@ -324,7 +335,9 @@ def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
 def _read(
     m: int, slot: int, publication: int, hits: int, subscriptions: int, runs: int, row: int, count: int, later: bool
 ) -> tuple[int, int]:
-    """Output one publication's matches, grouped by client, from `row` on. Return the next row and the group count.
+    """Write one publication's matches to the output, grouped by client.
+
+    Writing starts at `row`. Returns the next row and the number of groups (runs).
 
     Args:
         hits: The number of hits, including duplicates.
@@ -367,7 +380,10 @@ def _read(
 
 @compiled
 def _search_one(m: int, slot: int, payload: int, entries: int, start: int) -> int:
-    """Match one publication, except in the R-trees searched for 16 publications at once. Return the match count."""
+    """Search the index for one publication, and return the number of matches.
+
+    R-trees with only numeric ranges are skipped, because `_search_group` searches them for 16 publications at once.
+    """
     begin = load64(start)
     attributes = load64(start + 8) - begin
     present, active = setting.set_values(m, slot, payload, entries + ENTRY_BYTES * begin, attributes)

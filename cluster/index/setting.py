@@ -72,9 +72,9 @@ _CACHED_TRUE_MAX = 4096
 
 @compiled
 def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, active: int) -> int:
-    """Mark the indexed string predicates that a value satisfies. Add them to the list S_ACTIVE; return its length.
+    """Mark the string predicates that an attribute's value satisfies.
 
-    Results are cached per distinct value.
+    They are added to the list S_ACTIVE, whose new length is returned. Results are cached per distinct value.
     """
     stamp = load64(m + H_STAMP)
     version = load64(m + A_VERSION + 8 * attribute) << 24 | attribute
@@ -148,7 +148,10 @@ def _remember(m: int, slot: int, key: int, version: int, text: int, length: int,
 
 @compiled
 def _mark_affixes(m: int, attribute: int, text: int, length: int, active: int) -> int:
-    """Mark the prefix and suffix predicates that a string satisfies, and queue those with R-trees for searching."""
+    """Mark the prefix and suffix predicates that a string satisfies.
+
+    Those under which R-trees are indexed are added to the list S_ACTIVE, whose new length is returned.
+    """
     stamp = load64(m + H_STAMP)
     weight = load_double(m + H_WEIGHT)
     ref = m + load64(m + A_AFFIXES + 8 * attribute)

@@ -100,7 +100,10 @@ def key_columns(m: int, key: int) -> int:
 
 @compiled
 def key_others(m: int, key: int) -> int:
-    """Return how many predicates all conjunctions in an R-tree share, besides the one used to look the tree up."""
+    """Return the number of additional predicates in an R-tree's key.
+
+    All conjunctions in the tree share them. The predicate by which the tree is looked up is not counted.
+    """
     return load32(m + key + KEY_COUNTS + 4)
 
 
@@ -122,7 +125,11 @@ def _list_head(m: int, access: int) -> int:
 
 @compiled
 def find_cluster(m: int, make: bool) -> int:
-    """Return the id of the R-tree whose key is in the buffer S_KEY. If there is none, create it if `make`, else 0."""
+    """Look up an R-tree by its key, and return its id.
+
+    The key is in the buffer S_KEY. If there is no such tree, it is created if `make` is true; otherwise the result is
+    0.
+    """
     size = 16 + 8 * (key_columns(m, S_KEY) + key_others(m, S_KEY))
     start = m + S_KEY + KEY_COUNTS
     hash32 = hash_bytes(start, size, start + size) & 0xFFFFFFFF
@@ -295,7 +302,10 @@ def _place_in_parent(m: int, block: int) -> int:
 
 @compiled
 def _copy_entry(m: int, source: int, place: int, target: int, new: int, columns: int) -> None:
-    """Copy an R-tree entry to index `new` of leaf `target`. Its quantised bounds are copied only within one leaf."""
+    """Copy an R-tree entry to index `new` of the leaf `target`.
+
+    Its quantised bounds are copied too, but only if it stays in the same leaf.
+    """
     conjunction = load32(m + source + B_ITEMS + 4 * place)
     from_capacity = load32(m + source + B_CAPACITY)
     capacity = load32(m + target + B_CAPACITY)
@@ -336,7 +346,10 @@ def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
 
 @compiled
 def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
-    """Resize an R-tree node. If the allocator moves another block into its place, return its old offset, else 0."""
+    """Reallocate an R-tree node with another capacity.
+
+    The allocator may move another block into the freed space. Returns that block's old offset, or 0 if none has moved.
+    """
     cell = load64(m + node) & ~7
     cluster = load64(m + node + B_CLUSTER)
     new = _make_node(m, cluster, columns, capacity, cell, load64(m + node + B_PARENT))
@@ -420,7 +433,10 @@ def _sort(m: int, count: int) -> None:
 
 @compiled
 def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
-    """Choose the column on which to split an R-tree node: the one whose bounds vary most, relative to range widths."""
+    """Choose the dimension (column) along which to split an R-tree node.
+
+    It is the one whose bounds vary most, relative to the widths of the ranges.
+    """
     count = load32(m + block + B_COUNT)
     is_leaf = load64(m + block) & 7 == LEAF
     capacity = load32(m + block + B_CAPACITY)
@@ -604,7 +620,10 @@ def _extent(m: int, node: int, column: int) -> float:
 
 @compiled
 def _prefers(m: int, node: int, place: int, other: int, columns: int) -> bool:
-    """Return whether the entry being inserted widens the bounds of R-tree child `place` less than those of `other`."""
+    """Return whether the R-tree child `place` fits a new entry better than the child `other`.
+
+    The better child is the one whose bounds have to widen less.
+    """
     cost = 0.0
     other_cost = 0.0
     for column in range(columns):

@@ -145,7 +145,10 @@ def _map_header(address: int, stop: int) -> tuple[int, int]:
 
 @compiled
 def string_header(address: int, stop: int) -> tuple[int, int]:
-    """Parse a msgpack string header. Return (length, header size); the length is -1 for other types, -2 if cut off."""
+    """Parse a msgpack string header, and return (string length, header size).
+
+    The length is -1 if the value is not a string, and -2 if the header is cut off.
+    """
     lead = load8(address)
     if lead & 0xE0 == 0xA0:
         return lead & 0x1F, 1
