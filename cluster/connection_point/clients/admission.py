@@ -13,7 +13,7 @@ from cluster.messages import Instruction, RestAccepting
 FAILED = frozenset(
     {"malformed", "too_large", "over_credit", "version", "client_id", "timeout", "too_many", "login", "expired"}
 )
-"""The disconnect codes (of Bye frames) that count as a failed connection if the client has not logged in."""
+"""The disconnect reasons that count as a failed connection when they occur before the login."""
 BROKEN = frozenset({"malformed", "too_large", "over_credit"})
 """The disconnect codes for protocol violations, which count as a failed connection even after the login."""
 CALM_MS = 1000

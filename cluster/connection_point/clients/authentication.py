@@ -42,8 +42,9 @@ from cluster.wire.frames import Bye
 REFUSED_MS = 1000
 """How long after a client's Hello frame a refused login is answered, which slows down password guessing."""
 CHECKS_MAX = {PasswordCheck: 10, DirectoryCheck: 32}
-"""Maximum number of pending credential checks of each kind. A password check takes a third of a second, so a longer
-queue could exceed the login timeout, `login_ms`.
+"""Maximum number of pending credential checks of each kind.
+
+A password check takes a third of a second, so a longer queue could exceed the login timeout, `login_ms`.
 """
 DIRECTORY_MS = 2000
 """Timeout for the directory service's response."""
@@ -57,7 +58,9 @@ class Attempt:
 
     hello: frames.Hello = field(repr=False)
     began_ms: int
-    """When the Hello frame arrived, on the clock that ticks advance. `time_ms` is the same moment in Unix time."""
+    """When the login request arrived, on the connection point's own clock. `time_ms` is the same moment in Unix
+    time.
+    """
     time_ms: int
     check: Check | None = None
     bye: Bye | None = None
@@ -119,7 +122,7 @@ class Authentication:
         return None
 
     def _same_check(self, check: PasswordCheck) -> Attempt | None:
-        """Return the attempt whose pending check verifies the same password against the same hashes."""
+        """Return a login attempt that is already running an identical password check, or None."""
         return next((one for one in self._checking.values() if check.repeats(one.check)), None)
 
     def _is_full(self, found: LoginRefused | Check) -> bool:

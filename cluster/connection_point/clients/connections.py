@@ -152,7 +152,9 @@ class Connections:
             connection.endpoint.set_paused(False)
 
     def refuse(self, connection: Connection, bye: Bye, *, is_logged: bool = False) -> None:
-        """Send the client its pending drop reports and acknowledgements, then a Bye frame, and disconnect it.
+        """Disconnect a client, and tell it the reason in a Bye frame.
+
+        Its pending acknowledgements and reports of dropped notifications are sent first.
 
         Args:
             is_logged: The caller has already logged the reason.
@@ -194,7 +196,10 @@ class Connections:
     # Time ---------------------------------------------------------------------------------------------------------
 
     def begin(self, now_ms: int) -> None:
-        """Initialise the timestamps of connections that were accepted before the first Tick set the clock."""
+        """Set the timestamps of all open connections to now.
+
+        This is for connections that were accepted before the first Tick had set the clock.
+        """
         for connection in self._table.connections.values():
             connection.since_ms = connection.heard_ms = now_ms
             connection.partial_ms = None if connection.partial_ms is None else now_ms

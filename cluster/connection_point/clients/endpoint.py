@@ -31,7 +31,9 @@ class ClientEndpoint(ABC):
         """Send a frame to the client. Do not modify it: frames for different clients may share their data."""
 
     def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
-        """Send notifications that the client will not acknowledge, given as columns of a Notify frame.
+        """Try to send notifications directly, without expecting an acknowledgement.
+
+        The arguments are the columns of a Notify frame.
 
         Returns False, having done nothing, if the notifications must be queued and passed to `send` instead.
         """
@@ -45,12 +47,12 @@ class ClientEndpoint(ABC):
         """Stop or resume reading from the client. Clients without a socket are limited by their credit instead."""
 
     def connection_ended(self) -> Sequence[ClientFrame]:
-        """Handle the end of the connection. Return any last frames to process, which publish an MQTT will message."""
+        """Handle the end of the connection, and return the frames that publish the client's MQTT will, if any."""
         return ()
 
     @property
     def has_unsubmitted(self) -> bool:
-        """Whether an MQTT client may have sent packets whose frames are not submitted yet."""
+        """Whether an MQTT client may have sent packets that have not been passed on to the connection point yet."""
         return False
 
     @property

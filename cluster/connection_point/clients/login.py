@@ -195,7 +195,10 @@ class Login:
             self._not_begun(hello.client_id)
 
     def _welcome(self, connection: Connection) -> None:
-        """Complete an MQTT client's login after the takeover, unless the connection has closed."""
+        """Complete an MQTT client's login, now that its older connection is finished.
+
+        Does nothing if the new connection has closed meanwhile.
+        """
         session = connection.session
         if session is None:
             return
@@ -215,7 +218,10 @@ class Login:
         self._out.write(session, answer)
 
     def began_elsewhere(self, client_id: str) -> None:
-        """Handle a clean start at another connection point, once the takeover has closed the connection here."""
+        """End a client's durable session here, because it has made an MQTT clean start at another connection point.
+
+        If the client still has a connection here, the packets that it has already sent are handled first.
+        """
         older = self._table.by_client_id.get(client_id)
         if older is None:
             self.end_durable(client_id)

@@ -11,7 +11,10 @@ from cluster.messages import Log
 LINES_PER_S = 10
 CLIENT_LINES = 5
 PERIOD_MS = 10_000
-"""Each client gets CLIENT_LINES lines in a period of this length, so that one client cannot hide the others."""
+"""The period of the per-client log limit.
+
+Each client gets CLIENT_LINES lines per period, so that one client cannot hide the others.
+"""
 REASON_MAX = 300
 """Maximum length of a logged reason in characters, since a reason may quote untrusted input."""
 NAME_MAX = 128

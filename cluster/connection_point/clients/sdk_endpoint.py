@@ -12,9 +12,12 @@ from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
 from cluster.wire.frames import Bye, ServerFrame
 
 FRAMES_PER_US = 2
-"""Splitting received bytes into frames costs a client 1 µs of its processing time budget per this many frames."""
+"""The assumed speed of splitting received bytes into frames, used to charge a client for the processing time."""
 TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
-"""Identifies a client that speaks TLS to a plain port: the low 16 bits of its handshake, read as a frame size."""
+"""The first two bytes of a TLS handshake, used to detect a TLS client on a plain port.
+
+They are compared with the low 16 bits of what would be the frame size.
+"""
 
 
 class SdkEndpoint(SocketEndpoint):

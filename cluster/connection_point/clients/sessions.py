@@ -93,7 +93,10 @@ class Sessions:
         self._counters["sessions"] = len(self._table.by_client_id)
 
     def welcome(self, session: Session, resumed: bool, listed: list[tuple[int, str, str]]) -> None:
-        """Confirm a login with a Welcome frame, followed by the `listed` subscriptions of a resumed session."""
+        """Confirm a login with a Welcome frame.
+
+        For a resumed session, the subscriptions in `listed` are sent after it.
+        """
         window, window_bytes = self._publication_intake.credit.begin(session)
         connection = None if session.connection is None else self._table.connections[session.connection]
         is_renamed = connection is not None and connection.is_renamed

@@ -31,7 +31,9 @@ class Sweep(Generic[T]):
         self._visited = self._passes = 0
         self._resting: set[int] = set()
         self._waking: dict[int, list[int]] = {}
-        """The keys of idle entries, grouped by the number of the pass (modulo REST_PASSES) that next visits them."""
+        """The keys of idle entries, grouped by the pass that visits them next. Passes are numbered modulo
+        REST_PASSES.
+        """
 
     @property
     def is_complete(self) -> bool:
@@ -52,7 +54,10 @@ class Sweep(Generic[T]):
                 yield entry
 
     def rest(self, key: int) -> None:
-        """Skip an idle entry until `wake` is called, but for less than REST_MS. Wake-ups are staggered by key."""
+        """Mark an entry as idle, so that the next passes skip it.
+
+        It is visited again once `wake` is called, and in any case within REST_MS. These visits are staggered by key.
+        """
         self._resting.add(key)
         self._waking.setdefault(key % REST_PASSES, []).append(key)
 

@@ -25,8 +25,10 @@ from cluster.wire.frames import Bye, ClientFrame
 
 ROUND_US = 2000
 TURN_US_MIN = 100
-"""Clients with queued frames share ROUND_US microseconds per scheduling round, but each gets at least TURN_US_MIN. A
-flood thus delays other clients by about 2 ms, while one client can still load 10,000 subscriptions in a few rounds.
+"""The minimum processing time, in microseconds, that a client gets in one scheduling round.
+
+Clients with queued frames share ROUND_US per round. A flood thus delays other clients by about 2 ms, while one client
+can still load 10,000 subscriptions in a few rounds.
 """
 ROUND_US_MOST = 5000
 """Hard limit on the processing time of one scheduling round, since one frame may exceed its client's share. Clients
@@ -34,7 +36,10 @@ that were not served go first in the next round.
 """
 FRAME_US = 5
 REFILL_BELOW_US = TURN_US * 7 // 8
-"""A client's processing time budget is refilled only below this level, so light clients rarely need a refill."""
+"""The level below which a client's processing time budget is refilled.
+
+It is below the full budget, so that clients with little traffic rarely need a refill.
+"""
 
 
 class Turns:

@@ -19,7 +19,10 @@ from cluster.connection_point.durable.entries import NotifyBatch, OwedNotificati
 from cluster.connection_point.durable.queue import UnsettledQueue
 
 RETRY_MS, RETRY_MS_MAX = 100, 60_000
-"""The retry delay after a notification's second refusal, and the maximum. 20 deliveries take 10 minutes."""
+"""The initial and the maximum backoff for redelivering a notification that the client refuses.
+
+The backoff starts with the second refusal. 20 deliveries take 10 minutes.
+"""
 
 
 class Freed(NamedTuple):
@@ -33,7 +36,7 @@ class Freed(NamedTuple):
     refused: list[int]
     """The queue positions of refused notifications that may now be sent again."""
     opens: bool
-    """Whether the journal batch records that the client has connected, after which sending can start."""
+    """Whether these disk writes record the client's new connection. Sending starts only after that."""
 
 
 class DeliveryProgress:
@@ -57,14 +60,18 @@ class DeliveryProgress:
         self.delayed: dict[int, int] = {}
         """The retry time in ms of each refused notification in `flight`, by position."""
         self.deliveries: dict[int, int] = {}
-        """Delivery counts by queue position; 0 if the notification may have reached only the client library.
+        """How often each notification has been delivered to the application, by queue position.
 
-        These positions are flagged as redelivered when they are sent again.
+        0 means that the notification may have reached only the client library. All these positions are flagged as
+        redelivered when they are sent again.
         """
         self.counted = False
         """Whether `deliveries` has changed since it was last written to disk."""
         self._connection = 0
-        """Counts the session's connections, so that window space freed for an earlier one is ignored."""
+        """The number of the session's current connection.
+
+        It is used to ignore window space that was freed for an earlier connection.
+        """
         self._used = self._used_bytes = 0  # window slots that are in flight, or settled but not yet on disk
         self._freed = self._freed_bytes = 0  # these and the next two accumulate the next `Freed`
         self._refused: list[int] = []
@@ -210,7 +217,10 @@ class DeliveryProgress:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def gather(self) -> Freed:
-        """Return and reset the changes to the client's window that apply once the current journal batch is on disk."""
+        """Return and reset the pending changes to the client's receive window.
+
+        The caller passes them to `on_disk` once the current journal batch is written.
+        """
         freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens)
         self._freed = self._freed_bytes = 0
         self._refused = []

@@ -164,8 +164,9 @@ class DurableSessions:
         return session
 
     def greet(self, session: Session) -> None:
-        """Complete a login with the Welcome frame, once the connection is recorded on disk and the matchers have
-        confirmed the session's subscription changes.
+        """Send the Welcome frame that completes a login, if the session is ready.
+
+        It is ready once the connection is recorded on disk and the matchers have confirmed its subscription changes.
         """
         greeting = session.greeting
         if greeting is None or session.awaits_takeover:
@@ -261,7 +262,10 @@ class DurableSessions:
             self._out.write(session, frames.Done(request))
 
     def mark_registered(self) -> None:
-        """Skip `register`, because a recovery is sending all subscriptions to the matchers, including restored ones."""
+        """Mark the restored sessions' subscriptions as already sent to the matchers.
+
+        A recovery sends all subscriptions itself, so `register` must not send them again.
+        """
         self._unregistered = []
 
     def publish_wills(self) -> None:

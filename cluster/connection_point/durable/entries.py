@@ -10,7 +10,10 @@ from cluster.wire import columns
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify
 
 ENTRY_BYTES = 64
-"""The approximate overhead of a notification beyond its payload and subscription numbers; double for a rule result."""
+"""The approximate overhead per queued notification, in bytes.
+
+It excludes the payload and the subscription numbers, and counts twice for a rule's result.
+"""
 
 RunKey = tuple[str, int, int]
 """A notification's origin: (publisher, instance, time of acceptance in microseconds since 1970)."""
@@ -43,13 +46,13 @@ class OwedNotification:
     numbers: bytes
     payload: bytes
     blocks: bool
-    """Whether its publisher must wait while the notification is beyond the queue's limit."""
+    """Whether this notification applies backpressure to its publisher while it exceeds the queue's limit."""
     given: bool = False
     """Whether it is a retained publication that was queued for a new subscription."""
     facts: Facts | None = None
     """The details of a rule's result; None for an ordinary notification."""
     told_under: bytes = b""
-    """The `fingerprint` of the user's receive permission when the rule emitted the result."""
+    """For a rule's result, a hash of the user's receive permission at the time when the result was emitted."""
     count: int = 0
     """The running count of notifications appended to the queue, including this one."""
     end: int = 0

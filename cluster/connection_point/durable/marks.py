@@ -1,4 +1,4 @@
-"""Deduplicates publications for a migrated durable session, by the last sequence number seen per publisher.
+"""Deduplicates publications for a durable session that has moved to another connection point.
 
 Other sessions rely on the connection point's watermarks (`delivery/notification_intake.py`), because a publication
 reaches all sessions of a connection point at once. That does not hold for a session that has moved. A publication that

@@ -1,4 +1,4 @@
-"""Reserves positions in a durable session's queue for the retained publications that a new subscription receives.
+"""Reserves queue positions, so that a new subscription gets its retained publications before live ones.
 
 Valid publications are queued like other notifications, and must precede the subscription's live matches. Live matches
 can arrive first, however. A subscription opened with `initial="valid"` therefore gets a reservation, or *place*, of
@@ -29,7 +29,10 @@ RESERVED = 1 << 32
 Placed = tuple[int, int, int, Key | None]
 """A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
 Given = tuple[int, str, int, list[int]]
-"""(subscription number, publisher, instance, sequences) of queued retained publications that may also arrive live."""
+"""Identifies queued retained publications, so that they are not delivered again if they also arrive live.
+
+The fields are (subscription number, publisher, instance, sequences).
+"""
 
 
 @dataclass(slots=True)
@@ -49,7 +52,10 @@ class Places:
         self.serving: dict[int, Initial] = {}
         """The subscriptions, by number, that are still receiving their retained publications."""
         self.initials: dict[int, Initial] = {}
-        """The subscriptions that are receiving retained publications, or may still get one again as a live match."""
+        """The state of each subscription's delivery of retained publications, by subscription number.
+
+        It is kept after the delivery, for as long as one of those publications may arrive again as a live match.
+        """
         self.closed: list[int] = []
         """The last position of each reserved range that has been closed in memory but not yet on disk."""
         self._places: dict[int, ReservedPlace] = {}
@@ -98,7 +104,7 @@ class Places:
         return positions
 
     def close(self, number: int) -> None:
-        """Close the position range reserved for a subscription, and mark its unused positions as done (settled)."""
+        """End a subscription's reservation of queue positions. The unused positions are skipped from now on."""
         place = self._places.pop(number)
         del self.serving[number]
         self.closed.append(place.last)
@@ -120,8 +126,9 @@ class Places:
         self.closed = [last for last in self.closed if last not in closed]
 
     def resume(self, placed: list[Placed], given: list[Given], subscriptions: dict[int, HeldSubscription]) -> bool:
-        """Restore the reserved position ranges after a restart or migration. Return whether any had to be closed
-        because its subscription no longer exists.
+        """Restore the reservations of queue positions after a restart or migration.
+
+        Returns whether any reservation had to be closed because its subscription no longer exists.
         """
         closed = []
         for number, following, last, upto in placed:

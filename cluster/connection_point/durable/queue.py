@@ -1,4 +1,6 @@
-"""A durable session's unacknowledged notifications by position, and the settled (acknowledged or removed) positions.
+"""A durable session's queue of unacknowledged notifications.
+
+It also tracks which positions are *settled*, meaning acknowledged or removed.
 
 Positions are assigned in order. Each is unsettled, settled, or reserved for a new subscription's valid publications
 (`places.py`). Settled positions are stored as a low watermark plus ranges above it.
@@ -127,10 +129,10 @@ class UnsettledQueue:
         )
 
     def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:
-        """Return the number of notifications after `first` up to a position, and the bytes including `first`.
+        """Return the size of the queue from `first` to `position`, as (notifications, bytes).
 
-        If the position was removed, the range extends to the end of the queue. If it precedes `first`, the result is
-        (0, 0).
+        The bytes include `first`, but the number of notifications does not. If the position was removed, the range
+        extends to the end of the queue. If it precedes `first`, the result is (0, 0).
         """
         last = self.entries.get(position)
         if last is None:
@@ -142,7 +144,10 @@ class UnsettledQueue:
     # Persistence ------------------------------------------------------------------------------------------------------
 
     def upto(self, free: int | None) -> int:
-        """Return the queue position up to which nothing is left to deliver. It is below `free`, a reserved position."""
+        """Return the queue position up to which nothing is left to deliver.
+
+        `free` is the first reserved position that is still unused, if any. The result stays below it.
+        """
         upto = next(iter(self.entries)) - 1 if self.entries else self.next - 1
         return upto if free is None else min(upto, free - 1)
 
@@ -164,8 +169,9 @@ class UnsettledQueue:
         return writes
 
     def discard(self, upto: int) -> list[Write]:
-        """Return the disk write that deletes the acknowledged or removed notifications up to position `upto`, unless
-        they are deleted already.
+        """Return the disk write that deletes all notifications up to position `upto`.
+
+        They must all be acknowledged or removed. Returns [] if they are deleted already.
         """
         self.settled.forget(upto)
         if upto <= self.discarded:
@@ -182,7 +188,9 @@ class UnsettledQueue:
         settled: Iterable[tuple[int, int]],
         entries: Iterable[tuple[int, StoredNotification]],
     ) -> list[OwedNotification]:
-        """Insert a migrated session's older notifications before those that were queued here, and return the latter.
+        """Insert the notifications that a migrated session brings along at the front of the queue.
+
+        Returns the notifications that were in the queue before.
 
         Args:
             upto: All positions up to this one were settled at the former home.

@@ -55,7 +55,10 @@ from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Ranges
 
 AHEAD = 512
-"""How many unsent retained publications may be queued for a connected client even if its queue is over half full."""
+"""How many retained publications may be queued ahead of sending, even if the queue is over half full.
+
+This applies only while the client is connected.
+"""
 
 
 class _Receipt(NamedTuple):
@@ -67,7 +70,7 @@ class _Receipt(NamedTuple):
     given: list[int]
     """The queue positions in these writes that were filled out of order."""
     closed: list[int]
-    """The last position of each range, reserved for retained publications, that the writes close."""
+    """The reservations for retained publications that these writes end, each given by its last queue position."""
 
 
 class DurableSession(SessionQueue):
@@ -99,9 +102,15 @@ class DurableSession(SessionQueue):
         self.frozen = False
         self.marks: SessionMarks | None = None
         self.is_owned = False
-        """Whether the session has ever belonged to a user, so that its stored filters may include a permission."""
+        """Whether the session has ever belonged to a user.
+
+        If so, its stored filters may include that user's permission.
+        """
         self.receives: str | None = None
-        """The user's receive permission under which the rules built their state; None if there never was a rule."""
+        """The user's receive permission at the time when the session's rules built their state.
+
+        None if the session has never had a rule.
+        """
         self.is_known_here = True
         """False after a migration, until the coordinator confirms that the session is now stored here."""
         self.mqtt: MqttState | None = None
@@ -113,7 +122,7 @@ class DurableSession(SessionQueue):
         self.context: dict[str, Scalar] = {}
         """The values of the `$names` in the session's subscriptions."""
         self.context_valid: set[int] = set()
-        """The subscriptions that receive retained publications again whenever the client's `$name` values change."""
+        """The subscriptions that get retained publications again whenever the client changes its filter variables."""
         self.detached_ms: int | None = None
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
         self._journal = journal
@@ -218,7 +227,10 @@ class DurableSession(SessionQueue):
         return None
 
     def push(self, chunk: Chunk) -> Position:
-        """Queue and persist notifications. Return the position of the last one that can block its publisher, or 0."""
+        """Append notifications to the queue, and schedule them for writing to disk.
+
+        Returns the position of the last one that can block its publisher, or 0 if none can.
+        """
         lengths = columns.unpack(columns.UINT32, chunk.lengths)
         matches = columns.unpack(columns.UINT32, chunk.matches)
         numbers = columns.cut(chunk.numbers, [4 * count for count in matches])
@@ -271,7 +283,9 @@ class DurableSession(SessionQueue):
         return False
 
     def admits(self, position: Position) -> bool:
-        """Return whether every notification up to the position has left the queue or is within its limit.
+        """Return whether the queue has room for everything up to `position`, so that the publisher need not wait.
+
+        This is the case if each of those notifications has left the queue or is within the queue's limit.
 
         The result can stay False slightly longer than necessary. It is always True for a disconnected session, which is
         limited by its quota instead.
@@ -324,7 +338,10 @@ class DurableSession(SessionQueue):
 
     @property
     def _redelivered_for(self) -> Collection[int]:
-        """The subscriptions whose notifications outlast a connection. MQTT includes closed ones [3.10.4-3]."""
+        """The subscriptions whose notifications are redelivered after a reconnect.
+
+        For an MQTT client, this includes closed subscriptions [3.10.4-3].
+        """
         return self.subscriptions if self.mqtt is None else self.subscriptions.keys() | self.mqtt.closed.keys()
 
     def discard_closed(self) -> None:
@@ -503,11 +520,17 @@ class DurableSession(SessionQueue):
         return is_valid
 
     def count_handed(self, positions: Iterable[int]) -> bool:
-        """Count a delivery for positions that the client passed to its application. False if one was never sent."""
+        """Increment the delivery count of the notifications at these queue positions.
+
+        The client has reported that it passed them to its application. Returns False if a position was never sent.
+        """
         return self._settlement.handed(positions)
 
     def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
-        """Schedule the redelivery of positions that the client refuses. Return False if one was never sent."""
+        """Schedule the redelivery of notifications that the client has refused.
+
+        Returns False if one of the queue positions was never sent.
+        """
         return self._settlement.refuse(positions, now_ms)
 
     @property
@@ -521,11 +544,17 @@ class DurableSession(SessionQueue):
     # Migration --------------------------------------------------------------------------------------------------------
 
     def after(self) -> int:
-        """Return a position beyond any that this queue will use. After a migration, new notifications start there."""
+        """Return the queue position at which the session will continue after a migration.
+
+        It is beyond any position that this queue will use.
+        """
         return self._queue.next + RESERVED
 
     def arrive(self, after: int, source: int, handover: int, subscriptions: dict[int, HeldSubscription]) -> None:
-        """Start queueing matches, from position `after`, for a session that is moving here from the slot `source`."""
+        """Start queueing notifications for a session that is migrating to this connection point.
+
+        `source` is the slot of the connection point that it comes from, and `after` is the first queue position to use.
+        """
         self.arriving = source, handover
         self.marks = SessionMarks()
         self._queue.next = after
@@ -541,8 +570,9 @@ class DurableSession(SessionQueue):
         self.save()
 
     def handed(self) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
-        """Export the session for migration: its encoded state, its encoded delivery counts and its notifications. The
-        target connection point passes them to `take_over`.
+        """Export the session for migration, as (encoded state, encoded delivery counts, notifications).
+
+        The target connection point passes them to `take_over`.
         """
         assert not self.window, f"{self.client_id} is connected"
         entries = [(entry.position, entry.to_store()) for entry in self._queue.entries.values()]
@@ -559,8 +589,10 @@ class DurableSession(SessionQueue):
         entries: Iterable[tuple[int, StoredNotification]],
         marks: Iterable[tuple[str, int, int]],
     ) -> None:
-        """Complete a migration: insert the previous connection point's notifications before those queued here, and
-        remove the duplicates among the latter.
+        """Complete a migration by importing the session's state and notifications from its previous connection point.
+
+        The imported notifications go before those that were queued here meanwhile. Duplicates are removed from the
+        latter.
         """
         assert self.arriving is not None, f"{self.client_id} is at home"
         state = decode_state(encoded)
@@ -603,7 +635,10 @@ class DurableSession(SessionQueue):
         return self.marks.new_of(chunk, self.mark)
 
     def mark(self, origin: tuple[str, int], sequence: int) -> bool:
-        """Record a publisher's sequence number for deduplication. Return True if it is new and tracking is on."""
+        """Record a publisher's sequence number for deduplication, and return whether it is new.
+
+        Returns False if the session does no deduplication of its own. Only a recently migrated session does.
+        """
         if self.marks is None or not self.marks.raise_to(origin, sequence):
             return False
         self._journal.write(SaveMark(self.number, *origin, sequence))

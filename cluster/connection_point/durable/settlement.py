@@ -28,7 +28,10 @@ from cluster.wire.columns import Column
 
 
 class Settlement:
-    """Removes acknowledged or dropped notifications from a durable session, and calls `changed` to save it."""
+    """Removes acknowledged or dropped notifications from a durable session's queue.
+
+    Calls `changed` whenever the session needs saving.
+    """
 
     def __init__(
         self,
@@ -85,7 +88,10 @@ class Settlement:
         return True
 
     def handed(self, positions: Iterable[int]) -> bool:
-        """Count a delivery for positions that the client passed to its application. False if one was never sent."""
+        """Increment the delivery count of the notifications at these queue positions.
+
+        The client has reported that it passed them to its application. Returns False if a position was never sent.
+        """
         for position in positions:
             if position > self._delivery_progress.sent:
                 return False
@@ -95,7 +101,10 @@ class Settlement:
         return True
 
     def refuse(self, positions: Iterable[int], now_ms: int) -> bool:
-        """Schedule the redelivery of positions that the client refuses. Return False if one was never sent."""
+        """Schedule the redelivery of notifications that the client has refused.
+
+        Returns False if one of the queue positions was never sent.
+        """
         progress = self._delivery_progress
         for position in positions:
             if position > progress.sent:
@@ -178,7 +187,10 @@ class Settlement:
                 self.narrow(entry, kept.tobytes())
 
     def only(self, held: Container[int]) -> None:
-        """Remove the matches of subscriptions that are not in `held`, including those in flight."""
+        """Keep only the notifications for the subscriptions in `held`.
+
+        Other subscriptions are removed from every notification, even from those in flight.
+        """
         for entry in list(self._queue.entries.values()):
             numbers = columns.unpack(columns.UINT32, entry.numbers)
             kept = [number for number in numbers if number in held]

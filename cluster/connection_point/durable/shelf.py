@@ -89,7 +89,9 @@ class Shelf:
         return entry
 
     def trim(self, messages: int, size: int, removed: Callable[[OwedNotification], None]) -> None:
-        """Drop the oldest entries until the rest, plus `messages` notifications of `size` bytes, fit the quota.
+        """Drop the oldest notifications of paused subscriptions until the session is within its quota.
+
+        `messages` and `size` are the notifications and bytes that count against the quota in addition.
 
         Calls `removed` with each dropped notification.
         """
@@ -127,7 +129,10 @@ class Shelf:
             self._without(closed)
 
     def _without(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes, bool]]:
-        """Remove the matches of these subscriptions, and return them as `take_out` does."""
+        """Remove and return the notifications stored for these subscriptions.
+
+        The result has the same form as that of `take_out`.
+        """
         out = []
         waiting = [(entry, entry.position in self.again) for entry in self.entries.values()]
         for entry, again in waiting:

@@ -37,7 +37,10 @@ class SavedState(msgspec.Struct, array_like=True):
     moved: bool = False
     aside: list[int] = []
     parted: bool = False
-    """Whether a subscription was ever paused. Pausing moves notifications, so a crash can leave two copies."""
+    """Whether a subscription was ever paused.
+
+    If so, a crash may have left a notification on disk twice, because pausing moves notifications.
+    """
     owned: bool = False
     receives: str | None = None
     mqtt: MqttState | None = None
@@ -46,7 +49,7 @@ class SavedState(msgspec.Struct, array_like=True):
 
     @property
     def sent(self) -> int:
-        """The highest acknowledged or removed position, which is a lower bound for the highest one sent."""
+        """A lower bound for the highest queue position that was sent: the highest one acknowledged or removed."""
         return max((self.upto, *(last for _, last in self.settled)))
 
 

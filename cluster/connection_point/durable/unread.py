@@ -60,7 +60,7 @@ class UnreadSubscriptions:
         return moved
 
     def trim_for_merge(self) -> None:
-        """Drop the oldest notifications of paused subscriptions until they fit the quota together with the queue."""
+        """Drop the oldest notifications of paused subscriptions, so that resuming them cannot exceed the quota."""
         self._shelf.trim(len(self._queue), self._queue.bytes, self._lose)
 
     def trim(self) -> None:
@@ -82,8 +82,9 @@ class UnreadSubscriptions:
         return len(back)
 
     def remove_duplicates(self) -> None:
-        """Remove the older copy of each notification that a crash left on disk twice, which can happen while its
-        subscription is being paused or resumed.
+        """Remove the duplicate notifications that a crash has left on disk, keeping the newer copy.
+
+        A crash can leave two copies while a subscription is being paused or resumed.
         """
         if not self.parted:
             return

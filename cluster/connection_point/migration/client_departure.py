@@ -25,9 +25,15 @@ from cluster.messages import COORDINATOR_PEER, ClientsMoved, Emptied, Send
 from cluster.wire import frames
 
 MOVING_AT_ONCE = 500
-"""Limits how much moves at once: each client counts 1, plus 1 per subscription. A larger client moves alone."""
+"""The maximum number of clients plus subscriptions that move at the same time.
+
+A client that exceeds this by itself moves alone.
+"""
 PATIENCE_MS = 1000
-"""How long a client that was asked to move counts towards the limit on concurrent moves, MOVING_AT_ONCE."""
+"""How long to wait for a client to move before asking other clients in its place.
+
+After this time, the client no longer counts towards MOVING_AT_ONCE.
+"""
 
 
 class ClientDeparture:
@@ -50,7 +56,7 @@ class ClientDeparture:
         self._validity = validity
         self._session_sender: SessionSender | None = None
         self._stays = False
-        """Whether the departure is cancelled, but durable sessions past the point of no return must still migrate."""
+        """Whether the departure was cancelled too late to stop the migration of the durable sessions."""
         self.moving: list[str] | None = None
         """The addresses to redirect clients to; None unless this connection point is departing."""
         self._asked = 0
@@ -58,9 +64,12 @@ class ClientDeparture:
         self._to_ask: deque[tuple[int, int]] = deque()
         """(session number, index for round-robin addresses) of the clients not yet asked to move."""
         self._going: dict[int, tuple[int, int]] = {}
-        """By session number: (deadline in ms, share of MOVING_AT_ONCE) of the clients that are moving."""
+        """The clients that are moving, by session number.
+
+        Each value is (deadline in ms, how much the client counts towards MOVING_AT_ONCE).
+        """
         self._ended_by: tuple[int, set[int]] = (0, set())
-        """(cluster view number, the exit points that have sent all their notifications for that view)."""
+        """A cluster view's number, and the exit points that have finished sending notifications for that view."""
         self._flushed: set[int] = set()
         """The sessions whose clients had moved away before the current change of the cluster view began."""
 
@@ -146,17 +155,26 @@ class ClientDeparture:
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
 
     def view_change(self) -> None:
-        """Record which clients have moved away as a cluster view change begins; their sessions can close after it."""
+        """Handle the start of a cluster view change: record which clients have already moved away.
+
+        Their sessions can be closed when the change ends.
+        """
         self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
         self.session_sender.view_change()
 
     def void(self) -> None:
-        """Forget which clients could be released after a cluster view change, because a recovery interrupts it."""
+        """Handle a cluster view change that a recovery has interrupted.
+
+        The sessions of moved clients would have been closed at its end, and now wait for a later view change.
+        """
         self._flushed = set()
         self.session_sender.void()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:
-        """Record that an exit point has sent everything for a cluster view. Once all have, moved clients can go."""
+        """Record that an exit point has sent its last notification for a cluster view.
+
+        Once all exit points have done so, the sessions of the clients that have moved away can be closed.
+        """
         if self._ended_by[0] != epoch:
             self._ended_by = (epoch, set())
         ended = self._ended_by[1]

@@ -65,7 +65,7 @@ class ArrivingSession:
     batch: int = 0
     """The journal batch that persists the session."""
     held: bool = False
-    """Whether the matchers have the session's subscriptions, and the source connection point has been notified."""
+    """Whether the sending connection point has been told that the session's subscriptions are active here."""
     frozen: bool = False
     """Whether the source connection point has stopped queueing notifications, so the migration must complete."""
     is_refused: bool = False
@@ -261,13 +261,20 @@ class SessionReceiver:
         return self._client_departure.takes_none and not (arrival.frozen or arrival.finishing)
 
     def _repeat_held(self, slot: int) -> None:
-        """Confirm the prepared incoming sessions again to a restarted source, which continues or cancels each."""
+        """Tell a restarted connection point again which of its sessions are ready to be received here.
+
+        It then continues or cancels each of those migrations.
+        """
         for client_id, arrival in self._arrivals.items():
             if arrival.source == slot and arrival.held and not arrival.finishing:
                 self._report_held(client_id, arrival)
 
     def tick(self, now_ms: int) -> None:
-        """Drop incoming sessions whose source left, refuse them if departing, and re-report completed moves."""
+        """Run the periodic checks on incoming session migrations.
+
+        A session is dropped if its source has left the cluster, and refused if this connection point is departing too.
+        Completed migrations are reported again until the coordinator confirms them.
+        """
         view = self._membership.view
         if self._membership.recovering or view is None:
             return

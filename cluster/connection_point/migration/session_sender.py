@@ -85,10 +85,13 @@ class SessionSender:
         self._hands: dict[str, DepartingSession] = {}
         self._addresses: list[str] = []
         self._flushes = False
-        """Whether the current cluster view change began after the receivers had confirmed every session."""
+        """Whether the sessions can be handed over when the current cluster view change ends.
+
+        This requires that the receivers had confirmed every session before the change began.
+        """
         self._freezes = False
         self.frozen = False
-        """Whether the decision to stop queueing notifications for the migrating sessions (the freeze) is on disk."""
+        """Whether the migrating sessions have stopped queueing notifications here, and that is recorded on disk."""
         self._marks = Watermarks(0)
         channel.on_restart.append(self._start_over)
 
@@ -144,7 +147,10 @@ class SessionSender:
         self._flushes = False
 
     def ended(self, session: Session) -> None:
-        """Stop tracking a session that has ended, and cancel its migration unless the cutover (freeze) is on disk."""
+        """Stop tracking a session that has ended.
+
+        Its migration is cancelled, unless the decision to hand it over is already on disk.
+        """
         hand = self._hands.pop(session.client_id, None)
         if hand is not None and not self.frozen:
             self._cancel(hand)
@@ -232,15 +238,24 @@ class SessionSender:
                 pass
 
     def view_change(self) -> None:
-        """As a cluster view change begins, record whether all sessions are ready to be handed over when it ends."""
+        """Handle the start of a cluster view change: record whether all sessions are ready for the handover.
+
+        If they are, the handover starts when the change ends.
+        """
         self._flushes = self.all_held
 
     def void(self) -> None:
-        """Postpone the handover of sessions, because a recovery interrupted the cluster view change it waits for."""
+        """Postpone the handover of the sessions until a later cluster view change.
+
+        Called when a recovery interrupts the current view change.
+        """
         self._flushes = False
 
     def flushed(self) -> None:
-        """After a cluster view change, start handing over the sessions if their receivers were ready before it."""
+        """Handle the end of a cluster view change: start handing over the sessions if they are ready.
+
+        Their receivers must have confirmed all of them before the change began.
+        """
         if not self._flushes or not self.all_held:
             return
         self._flushes = False
@@ -251,7 +266,10 @@ class SessionSender:
         self._journal.then(self._freeze)
 
     def _freeze(self) -> None:
-        """Disconnect the clients and send the sessions' data, now that the decision to hand them over is on disk."""
+        """Disconnect the migrating sessions' clients, and send each session's data to its new connection point.
+
+        Called once the decision to hand the sessions over is on disk.
+        """
         self.frozen = bool(self._hands)
         self._marks = self._watermarks.copy()
         for hand in list(self._hands.values()):

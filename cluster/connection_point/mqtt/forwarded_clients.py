@@ -77,7 +77,10 @@ class ForwardedEndpoint(ClientEndpoint):
         self.connection = connections.new(number, self, *identity)
         self.connection.is_mqtt = True
         self.is_starting = True
-        """Only Hello has arrived. Packets that the client sent before CONNACK come with the next frames."""
+        """Whether only the client's login frame (Hello) has been forwarded so far.
+
+        Any packets that the client sent before CONNACK come with the next frames.
+        """
 
     @property
     def has_unsubmitted(self) -> bool:

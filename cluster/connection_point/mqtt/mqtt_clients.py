@@ -135,7 +135,10 @@ class MqttEndpoint(SocketEndpoint):
         self.connection = owner.connections.new(
             event.connection, self, event.address, event.certificate_name, event.listener
         )
-        """The client's connection record here. If the client is forwarded, it is closed but still holds the login."""
+        """The client's connection record at this connection point.
+
+        If the client is forwarded to another connection point, the record is closed, but it still holds the login.
+        """
         self.connection.is_mqtt = self.connection.is_translated = True
         self._home: HomeChannel | None = None
         self._is_paused = self._is_disconnected = self._sent_goodbye = False
@@ -281,7 +284,10 @@ class MqttEndpoint(SocketEndpoint):
         self._owner.connections.sockets.pop(self._number, None)
 
     def tick(self, now_ms: int) -> bool:
-        """Check timeouts and send due `$SYS` metrics. Return whether the client is idle, so checks can pause."""
+        """Check the timeouts, and send the `$SYS` metrics that are due.
+
+        Returns whether the client is idle, in which case the caller may skip it for a while.
+        """
         owner, protocol, link = self._owner, self._protocol, self._link
         protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
         if link.wants_metrics:

@@ -24,7 +24,10 @@ from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishA
 from cluster.wire.mqtt_state import DetachedPublication, GuestLogin, MqttState
 
 TICK_MS = 50
-"""Added to every will delay, because the clock may be one tick behind and a will must never be early."""
+"""A safety margin of one clock tick, added to every will delay.
+
+The clock may be one tick behind, and a will must never be published early.
+"""
 
 Stored = TypeVar("Stored")
 
@@ -48,7 +51,10 @@ class MqttSessions:
         self._journal = journal
         self._publishers = publishers
         self._early: list[tuple[Session, DetachedPublication, GuestLogin | None]] | None = []
-        """Wills of restored sessions that ended before the list of users arrived; None after it has arrived."""
+        """Wills that wait for the list of users to arrive after a restart; None once it has arrived.
+
+        They belong to restored sessions that have ended meanwhile.
+        """
 
     def serve(self) -> None:
         """Start publishing wills, now that the users are known and their permissions can be checked."""
