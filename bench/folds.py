@@ -91,7 +91,10 @@ def readings(count: int, keys: int, seed: int, *, has_time: bool = False) -> Mat
 
 
 def fold_all(rule: str, stream: Iterable[tuple[Arrival, dict[str, Any]]], budget: FoldBudget | None = None) -> Fold:
-    """Feed all readings to a new rule evaluator (fold), keeping its event-time clock two seconds behind them."""
+    """Run a rule over all readings, and return its evaluator.
+
+    The rule's clock is kept two seconds behind the readings.
+    """
     fold = Fold(parse_query(rule), 0, FoldLimits(keys=10**6, parts=10**6), budget)
     take, tick = fold.take, ROUND_US
     for arrival, attributes in stream:

@@ -124,7 +124,10 @@ class PersistentClient(DeviceClient):
         return _packet(PUBLISH | 2, self._topic + self._packet_id.to_bytes(2) + payload)
 
     def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
-        """Parse packets of up to 127 bytes, and acknowledge each PUBLISH. A PUBLISH without QoS 1 is not reported."""
+        """Parse the broker's packets, and acknowledge each QoS 1 PUBLISH.
+
+        Packets must be at most 127 bytes long. A PUBLISH with another QoS is ignored.
+        """
         payloads, replies = [], []
         at = 0
         while at + 2 <= len(data) and (end := at + 2 + data[at + 1]) <= len(data):

@@ -1,6 +1,7 @@
-"""A load process that publishes the next message only when the previous one is acknowledged and has reached everyone.
+"""A closed-loop load generator, which keeps only one message in flight.
 
-A broker can therefore never combine two messages into one batch, however slow the broker is.
+It publishes the next message once the previous one is acknowledged and has reached every subscriber. A broker can
+therefore never combine two messages into one batch, however slow the broker is.
 """
 
 from __future__ import annotations
@@ -74,5 +75,9 @@ async def _closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pi
 
 
 def closed_loop(kind: type[DeviceClient], port: int, subscribers: int, pipe: Connection) -> None:
-    """Run the process. It sends None once connected, answers each duration with an `Observed`, and exits on None."""
+    """Run the closed-loop load generator, controlled through `pipe`.
+
+    It sends None once connected. For each duration that it receives, it publishes that long and replies with an
+    `Observed`. It exits on None.
+    """
     run(_closed_loop(kind, port, subscribers, pipe))

@@ -23,7 +23,10 @@ TURN_S = 0.002
 LAST_S = 5.0
 """How long to wait for readings in flight after the load ends."""
 VALUES = 100_000
-"""The exclusive upper bound of the `no2` attribute. Filters partition this range, so each reading matches one."""
+"""The `no2` attribute of the generated readings ranges from 0 to VALUES - 1.
+
+The subscribers' filters partition this range, so each reading matches exactly one filter.
+"""
 STRIDE = 61_803
 """The increment between consecutive `no2` values. The golden ratio spreads them evenly."""
 
@@ -69,7 +72,11 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pi
 
 
 def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
-    """Run the device process. It answers each (rate, count) command with the number of missing acknowledgements."""
+    """Run the process that simulates the publishing devices, controlled through `pipe`.
+
+    For each (rate, count) that it receives, it publishes that many readings and replies with the number left
+    unacknowledged.
+    """
     run(_devices(kind, port, count, qos, pipe))
 
 
@@ -111,5 +118,8 @@ async def _subscribers(kind: type[DeviceClient], port: int, filters: int, pipe: 
 
 
 def subscribers(kind: type[DeviceClient], port: int, filters: int, pipe: Connection) -> None:
-    """Run the subscriber process. It answers each expected count with the sorted latencies and the error count."""
+    """Run the process that simulates the subscribers, controlled through `pipe`.
+
+    It receives the number of deliveries to wait for, and replies with the sorted latencies and the error count.
+    """
     run(_subscribers(kind, port, filters, pipe))

@@ -30,7 +30,10 @@ class DeviceScenario(NamedTuple):
     title: str
     kind: type[DeviceClient]
     clients: int
-    """The number of publishers if there is a rate, otherwise the number of subscribers. The other side has one."""
+    """The number of publishers, or of subscribers if `rate` is 0.
+
+    Many publishers send to one subscriber, or one publisher sends to many subscribers.
+    """
     rate: int = 0
     """Publications per second; 0 for one message at a time."""
 
@@ -95,7 +98,10 @@ async def _compare(scenario: DeviceScenario, options: argparse.Namespace, direct
 
 
 async def _compare_retained(directory: str) -> dict[str, BrokerResults]:
-    """Measure the CPU time per topic of one large SUBSCRIBE. Older checkouts take minutes, so there is no baseline."""
+    """Measure each broker's CPU time per topic for one SUBSCRIBE to many retained topics.
+
+    No baseline checkout of Kittiwake is measured, because older ones take minutes.
+    """
     options = argparse.Namespace(retained=24_000, subscriptions=2000, devices=0, connection_points=1, runs=3)
     return {
         broker: {
