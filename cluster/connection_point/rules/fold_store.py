@@ -91,7 +91,10 @@ class FoldStore:
         return writes, None
 
     def on_disk(self, receipt: None) -> None:
-        """Do nothing: rule results wait for the disk in the session's queue, not here."""
+        """Do nothing when the journal reports that a write is on disk.
+
+        The session's queue, not this store, holds rule results back until then.
+        """
 
 
 def _changes(folded: FoldedSubscription[Session]) -> SaveFold:

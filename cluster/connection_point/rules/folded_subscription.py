@@ -18,7 +18,11 @@ from cluster.folding.rows import Arrival, FoldBudget, size_of
 from cluster.folding.skips import Skip
 
 Taken = deque[tuple[int, int, str, int, int, Key | Skip | None]]
-"""A log of recent readings: (client, subscription, publisher, sequence, acceptance time, rule key or why skipped)."""
+"""A log of the readings that rules recently processed or skipped.
+
+Each entry is (client, subscription, publisher, sequence, acceptance time, outcome). The outcome is the reading's
+grouping key, or the reason why it was skipped.
+"""
 
 
 class Backlog:
@@ -84,8 +88,9 @@ class FoldStatus(msgspec.Struct, array_like=True):
 
 
 class MovedFold(msgspec.Struct, array_like=True):
-    """A subscription's rule state as sent during a migration. `fold` is from `Fold.encoded`; empty if the rule has
-    ended.
+    """A subscription's rule state, as sent to another connection point when its client migrates.
+
+    `fold` is the output of `Fold.encoded`, or empty if the rule has ended.
     """
 
     status: FoldStatus
@@ -175,8 +180,10 @@ class FoldedSubscription(Generic[SessionT]):
         self.has_used = self.has_used or type(outcome) is not Skip
 
     def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, Skip | str] | None:
-        """For `kittiwake why`: return when a reading was accepted, and either why the rule skipped it or a description
-        of the rule's state for its key. Return None unless the rule received the reading recently.
+        """Explain what the rule did with a recent reading, for the `kittiwake why` command.
+
+        Return the reading's acceptance time, with either the reason why it was skipped or a description of its key's
+        state. Return None if the rule has not received the reading recently.
         """
         for client, number, name, its_sequence, time_us, outcome in reversed(self.taken):
             if (client, number, name, its_sequence) == (self.session.key, self.number, publisher, sequence):

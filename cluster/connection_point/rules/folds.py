@@ -92,7 +92,10 @@ class Folds:
         self.lifetimes = Lifetimes()
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
         self.away_since_us = 0
-        """After a restart, when the outage began (microseconds since 1970); 0 once readings can arrive again."""
+        """When this connection point went down before its restart, in microseconds since 1970.
+
+        It is 0 once readings can arrive again.
+        """
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -109,7 +112,7 @@ class Folds:
         self._clock_us = 0
         self._steps = StepDetector()
         self._stopped_until_us = 0
-        """The wall-clock time until which the rules' clock is stopped."""
+        """Rule timers are paused until this wall-clock time."""
         self._due: list[tuple[int, int, FoldedSubscription[Session]]] = []
         """The timer heap: (due time, tie-breaker, subscription)."""
         self._taken: Taken = deque(maxlen=REMEMBERED)
@@ -267,7 +270,10 @@ class Folds:
             self._journal.changed(session.durable)
 
     def context_changed(self, session: Session) -> None:
-        """Save each durable rule's full state when `$name` values change, as its log would now replay differently."""
+        """Snapshot the session's durable rules after the client has changed its `$name` variables.
+
+        A rule's log of inputs would replay differently with the new values.
+        """
         for folded in session.folds.values():
             if folded.recorder is not None:
                 folded.recorder.drop_steps()
@@ -280,7 +286,10 @@ class Folds:
         return self.lifetimes.open(session, number, text, self._clock.time_us)
 
     def expire(self) -> list[Lifetime]:
-        """Send "ended" to the subscriptions whose lifetime has just ended, after their last results. Return them."""
+        """End the subscriptions whose lifetime has expired, and return those lifetimes.
+
+        Each subscription receives its last results, followed by an "ended" result.
+        """
         due = [] if self._membership.recovering else self.lifetimes.take_due(self._clock.time_us)
         for one in due:
             session, number = one.session, one.number
@@ -300,7 +309,10 @@ class Folds:
         return due
 
     def retire_for_client(self, session: Session, frame: Define, number: int) -> int:
-        """Retire a device in one of the client's own rules. Return the estimated CPU time in microseconds."""
+        """Handle a client's request to delete a device's state from one of its rules.
+
+        Return the estimated CPU time in microseconds.
+        """
         folded = session.folds.get(number)
         try:
             check_device(frame.device)
@@ -317,7 +329,10 @@ class Folds:
         return cost
 
     def retire_for_coordinator(self, request: RetireDevice) -> None:
-        """Retire a device in one condition or in all rules, and reply once the change is on disk."""
+        """Handle the coordinator's request to delete a device's state from rules.
+
+        The request applies to one condition or to all rules. The reply is sent once the change is on disk.
+        """
         client_id = PUBLISHER_PREFIX + request.condition
         affected = [one for one in self._running() if not request.condition or one.session.client_id == client_id]
         rules = sum(self._retire(one, request.device) for one in affected if not _is_migrating(one))
@@ -337,7 +352,10 @@ class Folds:
     # Input -----------------------------------------------------------------------------------------------------------
 
     def take(self, session: Session, chunk: Chunk) -> tuple[Chunk, Chunk | None]:
-        """Feed a batch of notifications to their rules. Return the notifications without a rule, and the results."""
+        """Feed a batch of notifications to their subscriptions' rules.
+
+        Return the notifications of the subscriptions that have no rule, and the rules' results.
+        """
         folds = session.folds
         self._follow_wall_clock()
         numbers = columns.unpack(UINT32, chunk.numbers)
@@ -465,7 +483,7 @@ class Folds:
     # Time ------------------------------------------------------------------------------------------------------------
 
     def _follow_wall_clock(self) -> None:
-        """Compensate all rules if the wall clock has been set since the last call."""
+        """Adjust all rule timers if the system clock has jumped since the last call."""
         step_us = self._steps.step_us(self._clock.time_us, self._clock.now_ms)
         if not step_us:
             return
@@ -474,9 +492,10 @@ class Folds:
         self._step_all(step_us)
 
     def stalled(self, length_us: int) -> None:
-        """Exclude from all timers a time in which this process could not read its sockets. Call before the tick.
+        """Postpone all rule timers after this process has stalled for `length_us`.
 
-        The clock also stops briefly, so that the readings which have queued up meanwhile still count in their period.
+        Call this before the tick. The rules' clock also stops briefly, so that the readings which queued up in the
+        sockets meanwhile still count in their period.
         """
         self._stopped_until_us = max(
             self._stopped_until_us, self._clock.time_us + length_us + min(self._grace_us, length_us // 2)

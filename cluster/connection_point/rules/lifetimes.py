@@ -70,7 +70,10 @@ class Lifetimes:
         self._compact()
 
     def take_due(self, now_us: int) -> list[Lifetime]:
-        """Return the lifetimes that have just ended. Those of a session that is migrating or being restored wait."""
+        """Return the subscription lifetimes that have expired since the last call.
+
+        Expiry is deferred while a session is migrating or being restored.
+        """
         due = []
         while self._heap and self._heap[0][0] <= now_us:
             lifetime = heappop(self._heap)[2]

@@ -1,4 +1,7 @@
-"""Per-session state of the rules of a non-durable session, used mainly to migrate them (`migration/fold_moves.py`)."""
+"""The state that a non-durable session keeps about its rules, mainly for migration to another connection point.
+
+See `migration/fold_moves.py`.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ REMEMBERED_MS = 120_000
 
 @dataclass(slots=True)
 class ComingState:
-    """The rule state that a migrating client's previous connection point sends, once it has arrived."""
+    """Holds the rule state that is expected from a migrating client's previous connection point.
+
+    `state` is None until it arrives.
+    """
 
     state: bytes | None = None
 
@@ -38,9 +44,10 @@ class SessionRules:
     are_stopped: bool = False
     """Whether the rules have stopped because their state was sent to the client's new session."""
     _lately: Sequences = field(default_factory=dict)
-    """The last sequence of each publisher matched since `_since_ms`; `_earlier` has those of the period before.
+    """The last sequence number of each recently matched publisher.
 
-    The connection point's own watermarks would be too large to migrate, as they cover all clients' publishers.
+    It covers the time since `_since_ms`, and `_earlier` covers the period before. The connection point's own watermarks
+    would be too large to migrate, as they cover all clients' publishers.
     """
     _earlier: Sequences = field(default_factory=dict)
     _since_ms: int = 0

@@ -37,23 +37,25 @@ from cluster.view.routing import access_point_of
 
 CHANGES_IN_FLIGHT = 1024
 CHANGE_BYTES_IN_FLIGHT = 128 << 10
-"""Limits on the subscription changes that await the matchers' confirmation: their number and their filter bytes.
+"""Limits on the number and total size of unconfirmed subscription changes.
 
-A matcher takes about 4 ms to add 100 kB and 3 ms to remove it, and matches no publications meanwhile.
+A matcher takes about 4 ms to add 100 kB of filters and 3 ms to remove them, and matches no publications meanwhile.
 """
 REMOVALS_IN_FLIGHT = 500
 REMOVAL_BYTES_IN_FLIGHT = 64 << 10
-"""Limits on the number and bytes of unconfirmed subscription removals for departed clients (5 ms at a matcher).
+"""Limits on how many subscriptions of ended sessions are being removed from the matchers at once.
 
-They leave capacity for the requests of connected clients.
+One limit is a count and the other is in bytes. They amount to 5 ms of a matcher's time, and leave capacity for the
+requests of connected clients.
 """
 REPLAYED_AT_ONCE = 500
 """The number of subscription changes that a recovery resends per batch, about 10 ms of a matcher's time."""
 REPLAYED_IN_FLIGHT = 4000
 REPLAYED_BYTES_IN_FLIGHT = 1 << 20
-"""Limits on the number and bytes of subscription changes that a recovery has resent and are not yet confirmed.
+"""Flow-control limits, by count and bytes, for resending subscription changes during a recovery.
 
-A new matcher that received seconds of work at once would miss its heartbeats, and be declared dead.
+They apply to the changes that are not yet confirmed. A new matcher that received seconds of work at once would miss its
+heartbeats, and be declared dead.
 """
 
 
@@ -144,8 +146,9 @@ class Changes:
     def create(
         self, session: int, request: int | None, closed: int | None, subscription: int, normal_form: bytes | None
     ) -> SubscriptionChange:
-        """Create a numbered change, and track it as in flight. `closed` is the subscription's number if the client
-        closed it.
+        """Create a subscription change, and track it until the matchers confirm it.
+
+        If the client closed the subscription, `closed` is the subscription's number.
         """
         owner = self._table.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
@@ -160,8 +163,9 @@ class Changes:
         return change
 
     def renew(self, session: Session, number: int, normal_form: bytes) -> int:
-        """Send an open subscription's normalised filter to the matchers if it has changed. Return the number of the
-        change that carries this filter.
+        """Update a subscription's filter at the matchers, unless it is unchanged.
+
+        Return the number of the change that carries this filter.
         """
         change = session.subscriptions.held[number]
         if normal_form != change.normal_form:
@@ -241,8 +245,10 @@ class Changes:
         self.replay = None
 
     def rebuild(self, view: View, matchers: set[int], *, everything: bool) -> None:
-        """Start resending the unconfirmed changes, and the subscriptions that the restarted `matchers` must hold. With
-        `everything`, resend all subscriptions.
+        """Start resending subscriptions to the matchers during a recovery.
+
+        This resends the unconfirmed changes, and the subscriptions that the restarted `matchers` must hold. With
+        `everything`, it resends all subscriptions.
         """
         for slot in view.access_points:
             self._out.append(Send(Peer(ACCESS_POINT, slot), Renew(view.epoch)))

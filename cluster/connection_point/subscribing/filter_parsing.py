@@ -30,7 +30,10 @@ from cluster.wire.frames import Define
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
-"""Filters within these limits (characters; `or` branches when expanded) are parsed inline, in 1 to 6 ms."""
+"""The size limits up to which a filter is parsed inline, which takes 1 to 6 ms.
+
+They count the filter's characters, and its `or` branches once expanded.
+"""
 
 
 class FilterParsing:
@@ -72,8 +75,9 @@ class FilterParsing:
         return True
 
     def is_ready(self, job: FilterJob[Any], text: str) -> bool:
-        """Return whether the job's result can be taken now. If not, submit it to the worker once the user has no other
-        task there.
+        """Return whether a filter's parse result is available without waiting for the worker process.
+
+        If it is not, submit the job to the worker, unless the user already has a task there.
         """
         if not self.has_worker or job.result is not None:
             return True

@@ -157,8 +157,9 @@ class FilterJob(Generic[Result]):
         return self.result
 
     def take(self) -> Result:
-        """Return the task's result, running it now if necessary. The first call adds the task's CPU cost to the `Work`
-        counter, even if the worker process ran it.
+        """Return the task's result, running the task now if necessary.
+
+        The first call adds the task's CPU cost to the `Work` counter, even if the worker process ran it.
         """
         if self.result is not None and not self._is_counted:
             Work.merges += self.result.merges

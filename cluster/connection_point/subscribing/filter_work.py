@@ -23,9 +23,10 @@ from cluster.users.budgets import Bucket
 MERGE_US: Final = 6
 """Estimated CPU time to merge two `and` clauses while normalising a filter, in microseconds."""
 BURST_S: Final = 25
-"""The burst size of a user's filter budget, in seconds of its rate. A client opens all its subscriptions on connecting.
+"""How many seconds' worth of CPU budget for filters a user may spend in one burst.
 
-At the default rate of 20 ms per second, this allows 10,000 typical filters at once.
+A client opens all its subscriptions on connecting. At the default rate of 20 ms per second, this allows 10,000 typical
+filters at once.
 """
 COSTLY_US: Final = 1_000
 COSTLY_US_PER_S: Final = 50_000
@@ -43,8 +44,9 @@ class FilterWork:
         self._table = table
         self._counters = counters
         self._users: dict[tuple[str, int], Bucket] = {}
-        """The buckets by (user, `filter_ms_per_s`), because a user's login tokens may name roles with different
-        limits.
+        """The token buckets by user and rate limit (`filter_ms_per_s`).
+
+        A user can have several, because the user's login tokens may name roles with different limits.
         """
         self._others = Bucket(COSTLY_BURST_US, 1000 * COSTLY_BURST_US / COSTLY_US_PER_S, 0)
         self._waiting: set[int] = set()

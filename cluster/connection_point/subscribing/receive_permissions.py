@@ -46,8 +46,9 @@ from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 
 RENEWED_AT_ONCE = 10
 RENEWED_BYTES = 10_000
-"""After a permission change, each scheduling round rebuilds at most this many filters, or about this many bytes of
-them. That is about 1 ms of work.
+"""Limits on the number and bytes of filters rebuilt per scheduling round after a permission change.
+
+The byte limit is approximate. The limits amount to about 1 ms of work.
 """
 RENEWALS_IN_FLIGHT = 200
 """Maximum unconfirmed updates caused by permission changes. The remaining capacity is left for client requests."""
@@ -82,7 +83,10 @@ class ReceivePermissions:
         self._waiting: deque[Session] = deque()
         """Sessions that still have subscriptions to update."""
         self._in_flight: dict[int, tuple[Session, Guard | None]] = {}
-        """Unconfirmed filter updates by change number: (session, the check that enforces its permission meanwhile)."""
+        """The filter updates that the matchers have not confirmed, by change number.
+
+        Each entry has the session, and the guard that enforces its permission meanwhile.
+        """
         self._is_reported = True
         """Whether the coordinator has been notified that the current users file is in effect here."""
         self.renewed_shared = False
@@ -259,7 +263,10 @@ class ReceivePermissions:
         self._report_if_applied()
 
     def _check_renewed(self, session: Session, guard: Guard | None) -> None:
-        """Once the matchers enforce a session's new permission, stop checking later publications against it here."""
+        """End the local permission check of a session's notifications once the matchers enforce the new permission.
+
+        Publications that were accepted earlier are still checked.
+        """
         if session.subscriptions.outdated:
             return
         if guard is session.guard and guard is not None and not guard.unanswered and not guard.stays:

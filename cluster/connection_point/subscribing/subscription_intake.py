@@ -63,7 +63,7 @@ class _AcceptedSubscription(NamedTuple):
     policy: Policy
     stored_policy: str
     hint: str
-    """Why the rule can never emit what it is meant to, or ""."""
+    """A warning for the client if its rule can never trigger as intended, or ""."""
 
 
 class SubscriptionIntake:

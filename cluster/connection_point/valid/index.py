@@ -37,13 +37,16 @@ UNUSED_MS = 60_000
 FEW = 32
 """Evaluating a filter on this many candidates is too cheap to justify another attribute index."""
 UNION_MAX = 10_000
-"""Larger postings are not merged. Each page of a search repeats the merge, so one scan of the store is cheaper."""
+"""The maximum total size of the posting lists that a search merges.
+
+Each page of a search repeats the merge, so for larger lists one scan of the store is cheaper.
+"""
 
 _NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1
 _NONE: Set[Key] = frozenset()
 
 Alternatives = list[Set[Key]]
-"""Postings of which at least one contains each match."""
+"""Sets of publication ids whose union contains every match."""
 
 
 class _Postings(dict[int, Key | set[Key]]):
@@ -81,7 +84,7 @@ class AttributeIndex:
     postings: _Postings = field(default_factory=_Postings)
     is_complete: bool = False
     built_upto: Key | None = None
-    """The last stored publication that the build has added."""
+    """The id of the last publication indexed so far, while this index is being built."""
 
     def add(self, key: Key, attributes: Mapping[str, object]) -> None:
         value = attributes.get(self.name)
@@ -119,9 +122,10 @@ class ValidIndex:
             postings.discard(hash(level), key)
 
     def candidates(self, form: NormalForm, now_ms: int) -> list[Set[Key]] | None:
-        """Return sets, smallest first, that each contain every match of the filter; None if a scan is as cheap.
+        """Look up the publications that may match a filter. Return None if a full scan is as cheap.
 
-        The sets belong to the index, so the caller must not modify them.
+        The result is a list of id sets, smallest first, and every match is in all of them. The sets belong to the
+        index, so the caller must not modify them.
         """
         if len(form) == 1:
             return self._narrowed(form[0], now_ms)
@@ -142,7 +146,10 @@ class ValidIndex:
         return [union]
 
     def _narrowed(self, conjunction: Conjunction, now_ms: int) -> list[Set[Key]] | None:
-        """Return sets, smallest first, that each contain every match of the conjunction; None if there is none."""
+        """Look up the publications that may match one AND clause. Return None if the index does not help.
+
+        The result has the same form as that of `candidates`.
+        """
         only = conjunction[0] if len(conjunction) == 1 else None
         if type(only) is OneOf and only.attribute == TOPIC and len(only.values) == 1 and not only.negated:
             return [self._attributes[TOPIC].postings.of(hash(only.values[0]))]  # the usual MQTT subscription
@@ -191,7 +198,11 @@ class ValidIndex:
                     yield _occupied([one.of(term) for one in self._levels[position : last + 1]] + [deep])
 
     def _build(self, names: list[str], now_ms: int) -> None:
-        """Start indexing the first of these attributes, unless a build is running or all indexes are in use."""
+        """Start building an index for the attribute `names[0]`, if possible.
+
+        Nothing happens if another build is running, or if the maximum number of indexes exists and all were used
+        recently.
+        """
         if self.building is not None:
             return
         if len(self._attributes) > ATTRIBUTES_MAX:
@@ -257,7 +268,11 @@ def intersection(sets: list[Set[Key]]) -> Set[Key]:
 
 
 def _levels_of(topic: object) -> tuple[int, list[str]]:
-    """Return the position of a topic's posting in `_depths`, and the levels to index."""
+    """Return a topic's number of levels, and the levels to index.
+
+    The number is an index into `_depths`. It is capped at LEVELS_MAX + 1, and is _NO_TOPIC if the topic is not a
+    string.
+    """
     if type(topic) is not str:
         return _NO_TOPIC, []
     levels = topic.split("/", LEVELS_MAX)

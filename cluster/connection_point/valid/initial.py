@@ -57,7 +57,10 @@ class Initial:
         """All retained publications up to this (publisher, instance, sequence) have been processed."""
         self.asking = False
         self.live_has_gaps = False
-        """Whether the subscription may have missed live publications. If so, retained ones are never skipped."""
+        """Whether the subscription may have missed live publications.
+
+        If so, no retained publication is skipped on the assumption that it also arrives live.
+        """
         self.parts: dict[int, PartialAnswer] = {}
         self._ended = False
         self._live_from: dict[Origin, int] = {}
@@ -162,7 +165,10 @@ class Initial:
         return self._live_from
 
     def given(self) -> list[tuple[str, int, list[int]]]:
-        """Return (publisher, instance, sequences) of the delivered publications that may still arrive live."""
+        """Return the retained publications that were delivered and may arrive again as live notifications.
+
+        Each entry is (publisher, instance, sequences).
+        """
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
 
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:

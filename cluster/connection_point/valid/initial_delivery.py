@@ -156,7 +156,10 @@ class InitialDelivery:
         return initial.over
 
     def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
-        """Mark fully delivered publications as seen, so that retransmissions are dropped. Return their publishers."""
+        """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
+
+        Retransmissions of these publications are then dropped.
+        """
         origins: dict[tuple[str, int], None] = {}
         for one in publications:
             if one.settled:
@@ -170,7 +173,10 @@ class InitialDelivery:
         return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:
-        """For the next few sessions, forget delivered retained publications that can no longer also arrive live."""
+        """Prune the next few sessions' records of delivered retained publications.
+
+        A record is needed only while the publication may still arrive as a live duplicate.
+        """
         for session in self._sweep.batch(elapsed_ms):
             for number, initial in list(session.subscriptions.initials.items()):
                 if number not in session.subscriptions.serving and not initial.prune(self._came(session)):
@@ -183,7 +189,10 @@ class InitialDelivery:
 
 
 def _being_served(session: Session) -> Iterator[Initial]:
-    """Yield the session's first SERVED_AT_ONCE searching subscriptions, and one more for each that finishes."""
+    """Yield the subscriptions whose turn it is to fetch retained publications.
+
+    These are the session's first SERVED_AT_ONCE searching subscriptions. When one finishes, the next takes its place.
+    """
     visited: set[int] = set()
     while True:
         asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)

@@ -47,11 +47,14 @@ from cluster.connection_point.valid.valid import Key, ValidPublications
 from cluster.messages import AboutValid, FindKeys, FoundKeys, KeyHolder, ReplacedValid, ReplaceValid
 
 SLOT_BITS = 11
-"""A retained publication's version is a counter, plus this many low bits for the connection point that set it."""
+"""The number of low bits in a retained publication's version that identify the connection point.
+
+The higher bits are a counter.
+"""
 CLAIMED_AT_ONCE = 256
 POLL_MS = 1_000
 ASKED_AGAIN = 3
-"""The maximum number of times that peers are asked again about a key because its publication changed meanwhile."""
+"""The maximum number of retries when a retained publication changes while it is being replaced."""
 NOBODY: Key = ("", 0, 0)
 """The placeholder publication id used when a key's retained publication is withdrawn rather than replaced."""
 
@@ -70,7 +73,7 @@ class Claim:
     number: int
     keys: dict[str, Key]
     source: int | None = None
-    """The slot of the departing connection point that hands the publications over; None for new publications."""
+    """The slot of the connection point that is handing these publications over; None if they are newly published."""
     permits: Permits | None = None
     deny: Deny | None = None
     done: Callable[[], None] | None = None
@@ -86,12 +89,18 @@ class Claim:
     writing: int = 0
     """The number of disk writes that must finish before the peers are asked to delete older versions."""
     is_late: bool = False
-    """Whether a peer replaced one of the retained publications meanwhile, so permissions must be checked again."""
+    """Whether another connection point replaced one of the retained publications during this attempt.
+
+    Permissions must then be checked again.
+    """
     again: int = 0
     contested: set[str] = field(default_factory=set)
-    """The keys under which another connection point is about to retain a later publication from the same publisher."""
+    """The keys for which the same publisher has a newer publication pending at another connection point."""
     is_paused: bool = False
-    """Whether the attempt waits for a peer to finish with a later publication under the same key. It polls."""
+    """Whether this attempt is waiting for another connection point to store a newer publication for the same key.
+
+    A paused attempt polls its peers.
+    """
 
 
 class Replacing:
@@ -138,7 +147,7 @@ class Replacing:
 
     @property
     def floor(self) -> int:
-        """The version below which this connection point has completed all replacements of retained publications."""
+        """A lower bound on the versions of this connection point's unfinished replacements of retained publications."""
         if not self._claims:
             return (self._count + 1) << SLOT_BITS
         pending = [version for claim in self._claims.values() for version in claim.decided.values()]
@@ -188,7 +197,10 @@ class Replacing:
             self._waiting.setdefault(number, []).append(action)
 
     def void(self) -> None:
-        """Discard the callbacks that wait for replacements, since a recovery starts and retransmits their requests."""
+        """Discard the pending callbacks at the start of a recovery.
+
+        The recovery retransmits the requests that they belong to.
+        """
         self._waiting.clear()
 
     def restart_queries(self, others: Iterable[int]) -> None:
@@ -201,7 +213,7 @@ class Replacing:
                 self._replace(claim)
 
     def tick(self, now_ms: int) -> None:
-        """Repeat the queries of the replacements that are waiting for another connection point's replacement."""
+        """Retry the paused attempts to replace retained publications."""
         self.now_ms = now_ms
         for claim in [claim for claim in self._claims.values() if claim.is_paused]:
             if now_ms - claim.asked_ms >= POLL_MS or not self._is_blocked(claim):
@@ -282,7 +294,7 @@ class Replacing:
         return not all(self._is_superseded(claim, key) for key in claim.contested)
 
     def _is_superseded(self, claim: Claim, key: str) -> bool:
-        """Return whether a later publication of the same publisher is known to have taken the key."""
+        """Return whether the same publisher is known to have retained a newer publication under this key."""
         place = claim.keys[key]
         found = claim.found.get(key, ())
         return place in self._store.followed or any(_is_followed(place, _place(one)) for _, one in found)
@@ -379,7 +391,7 @@ class Replacing:
                         self._complete(claim)
 
     def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
-        """Compare a peer's attempt to replace retained publications with local attempts of the same publisher.
+        """Detect conflicts when one publisher is replacing the same keys both here and at a peer.
 
         Mark the earlier undecided local claims as contested, and return the keys for which a local claim is later.
         """
@@ -406,7 +418,10 @@ class Replacing:
         return claim
 
     def _give_way(self, key: str, version: int, place: Key) -> KeyHolder | None:
-        """Delete the key's local publication if a peer's supersedes it. Return the local one if it is newer."""
+        """Resolve a conflict between the local retained publication for a key and a peer's.
+
+        Delete the local publication if the peer's supersedes it. Return the local one if it is newer.
+        """
         holder = self._store.holder(key)
         if holder is not None and holder.version < version and _is_followed(place, _place(holder)):
             # The same publisher sent the local publication later, so the local one needs the higher version.
@@ -418,7 +433,11 @@ class Replacing:
         return holder if holder is not None and holder.version > version else None
 
     def _beaten(self, claim: Claim, key: str, holder: KeyHolder) -> None:
-        """Delete our publication if a peer's has a higher version, unless the same publisher sent ours later."""
+        """Handle a peer's reply that it holds a newer version for the key.
+
+        Normally the local publication is deleted. If the same publisher sent the local one later, it gets a higher
+        version instead.
+        """
         self._hear(holder.version)
         place, version = claim.keys[key], claim.decided[key]
         if version > holder.version or self._store.version(place) != version:
@@ -436,7 +455,10 @@ class Replacing:
 
 
 def _origins(claim: Claim) -> list[tuple[str, str, int]]:
-    """Return (key, publisher, instance) of a replacement's publications; none if a departing peer handed them over."""
+    """Return (key, publisher, instance) for each newly published message in a claim.
+
+    The list is empty if a departing peer handed the publications over.
+    """
     if claim.source is not None:
         return []
     return [(key, publisher, instance) for key, (publisher, instance, _) in claim.keys.items()]

@@ -12,7 +12,10 @@ from cluster.language.normal import NormalForm
 from cluster.messages import ValidPublication
 
 SORTED_MAX = 2_000
-"""Up to this many candidates are sorted. More are picked from the store's sorted ids, at about 0.1 µs per id."""
+"""The maximum number of candidate ids that a search sorts.
+
+With more candidates, it picks them from the store's sorted ids, at about 0.1 µs per id.
+"""
 IDS_PER_LOOK = 16
 """Selecting this many candidates costs about as much as evaluating a small filter once."""
 
@@ -38,7 +41,10 @@ class ValidSearch:
         self.found: list[ValidPublication] = []
         self.ended = False
         self.waits = False
-        """Whether the search is blocked at a publication that still awaits its version, and so may yet be dropped."""
+        """Whether the search is waiting for a publication to be assigned its version.
+
+        Until then, that publication may still be dropped.
+        """
 
     @property
     def full(self) -> bool:
@@ -46,7 +52,10 @@ class ValidSearch:
         return self.ended or len(self.found) >= self._most or self._bytes_left <= 0 or self._looks_left <= 0
 
     def step(self, store: ValidPublications, now_ms: int, looks: int) -> int:
-        """Test up to `looks` more candidates against the filter. Return the work done, in tests of a small filter."""
+        """Test up to `looks` more candidates against the filter, and return the cost.
+
+        One unit of cost is one evaluation of a small filter.
+        """
         selecting = self._select(store, now_ms) if self._sets is None else 0
         count = 0
         self.waits = False

@@ -96,9 +96,15 @@ class ValidPublications:
         self._result_bytes: Counter[str] = Counter()
         self.index = ValidIndex()
         self.decisions = 0
-        """How many publications have stopped waiting for a version. Searches blocked by one retry when this grows."""
+        """A counter that grows whenever a publication stops waiting for its version.
+
+        Searches that are blocked by such a publication retry when it grows.
+        """
         self.followed: set[Key] = set()
-        """Publications superseded by their own publisher while waiting for a version. `Replacing` clears them."""
+        """The ids of pending publications that were dropped because their publisher sent a newer one for the same key.
+
+        They were still waiting for a version. `Replacing` clears the entries.
+        """
 
     def __len__(self) -> int:
         return len(self._valid)
@@ -141,7 +147,7 @@ class ValidPublications:
         return reason
 
     def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None) -> str | None:
-        """Return why an undecided publication exceeds a limit, or None if it may stay.
+        """Check a pending publication against the storage limits. Return the reason to refuse it, or None.
 
         Args:
             replaced: The publications that are retained under its key, at any connection point.
@@ -164,7 +170,10 @@ class ValidPublications:
             self._save(key, valid)
 
     def take_undecided(self, key: Key, valid: Kept) -> bool:
-        """Store a departing peer's keyed publication; return whether it is new, so its version must be checked."""
+        """Store a publication handed over by a departing peer, and return whether it is new here.
+
+        This is for publications with a key. A new one stays undecided until its version has been checked.
+        """
         if key in self._valid or key in self._withdrawn:
             return False
         valid.decided = False
@@ -194,7 +203,10 @@ class ValidPublications:
             self._put(key, Kept(time_us, until_us, expires_ms, settled, payload, True, name, version))
 
     def begin(self, now_ms: int) -> None:
-        """Add the first timer tick's time to all expiry times, which until then were counted from 0."""
+        """Shift all expiry times by `now_ms` at the first timer tick.
+
+        Until that tick, they were counted from 0.
+        """
         self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
         for expires_ms, key in self._expiring:
             self._valid[key].expires_ms = expires_ms
@@ -258,7 +270,10 @@ class ValidPublications:
         self._save(key, valid)
 
     def forget(self, name: str, version: int, by: Key) -> None:
-        """Remove the publications under the key `name` that the publication `by`, with this version, supersedes."""
+        """Remove a key's retained publications that a newer publication supersedes.
+
+        `name` is the key. `by` and `version` are the id and the version of the newer publication.
+        """
         holder = self._holders.get(name)
         if holder is not None and holder != by and self._valid[holder].version < version:
             self.remove(holder)
@@ -411,9 +426,10 @@ class ValidPublications:
 
 
 def _result_kind(publisher: str) -> str:
-    """Return the quota class of a rule's result, or "" for a client's publication.
+    """Return which quota a publisher's retained publications count against.
 
-    Any subscriber can start a shared rule, so shared rules must not use up the capacity for conditions or clients.
+    That is "shared rules", "conditions", or "" for a client. Any subscriber can start a shared rule, so shared rules
+    must not use up the capacity for conditions or clients.
     """
     if not publisher.startswith(PUBLISHER_PREFIX):
         return ""

@@ -62,7 +62,7 @@ WARNING_MS = 60_000
 LOOKS = 200
 """How many retained publications one search step may scan with a small filter, at about 5 us each."""
 DIRECT_LOOKS = 8
-"""A search of a connection point's own store that needs no more looks than this is answered without being queued."""
+"""A local search that scans at most this many retained publications is answered at once instead of being queued."""
 LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 INDEXED_PER_LOOK = 4
@@ -74,7 +74,7 @@ PIECE_LOOKS = 20_000
 """The number of retained publications scanned after which a page of results is sent even if it is not full."""
 WITHDRAWALS_IN_FLIGHT = 1024
 AUTHORISED_AT_ONCE = 16
-"""The maximum number of retained publications replaced in one request if the publisher's permission is checked."""
+"""The maximum number of retained publications to replace per request when each needs a permission check."""
 
 SendTo = Callable[[int, AboutValid], None]
 Asker = tuple[int, int]
@@ -174,9 +174,10 @@ class Validity:
         self._journal.when(self._written, action)
 
     def when(self, batch: int, claim: int, action: Callable[[], None]) -> None:
-        """Run the action once journal batch `batch` is on disk and the key replacements up to `claim` are done.
+        """Run a callback once earlier disk writes and replacements of retained publications have finished.
 
-        The action is discarded if a recovery begins before the claims are complete.
+        It waits for the journal batch `batch`, and for the claims numbered up to `claim`. The action is discarded if a
+        recovery begins before the claims are complete.
         """
         self.replacing.when(claim, partial(self._journal.when, batch, action))
 
@@ -376,7 +377,10 @@ class Validity:
     def unpublish_key(
         self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False
     ) -> None:
-        """Withdraw the publication under a replacing key if `permits` allows it, then add the reply to `withdrawn`."""
+        """Delete the retained publication under a key, such as an MQTT topic, if `permits` allows it.
+
+        The reply for the client is then added to `withdrawn`.
+        """
         answer: Done | Refused = Done(request)
 
         def check(holder: KeyHolder) -> bool:
@@ -413,7 +417,10 @@ class Validity:
         self._send_all(sorted(others), WithdrawValid(self._next_query, publisher, instances, sequence))
 
     def _answered(self, one: Withdrawal) -> None:
-        """Once all peers have replied, finish a withdrawal, or repeat it for the publisher instances they found."""
+        """Continue an unpublish request after all peers have replied.
+
+        If the request named no publisher instance and some were found, repeat it for those. Otherwise finish it.
+        """
         if one.instances is None and one.found:
             self._begin(one.session, one.request, one.publisher, sorted(one.found), one.sequence, set())
         else:

@@ -42,7 +42,10 @@ def has_results(runs: list[tuple[str, int, int]]) -> bool:
 
 
 def takes_results_only(session: Session) -> bool:
-    """Return whether this session runs a named rule whose input is other named rules' results (defined with `of`)."""
+    """Return whether this session runs a rule that consumes the results of other rules.
+
+    Such a rule is a condition defined with `of`.
+    """
     return session.is_condition and OF_RESULTS in session.subscriptions.held
 
 
@@ -96,7 +99,7 @@ def _own_filter(session: Session, number: int) -> Tree:
 
 @lru_cache(maxsize=1024)
 def _asking(encoded: bytes, attribute: str) -> tuple[NormalForm, bool]:
-    """Return the `or` branches of an encoded filter that mention the attribute, and whether all branches do."""
+    """Return the filter's `or` branches that require the attribute, and whether every branch requires it."""
     form = decode_normal(encoded)
     asking = conjunctions_naming(form, attribute)
     return asking, len(asking) == len(form)

@@ -38,7 +38,10 @@ class AskedCondition:
     request: int
     message: ConditionRequest
     answer: ConditionAnswer | None = None
-    """The coordinator's reply for a shared rule, stored until the waiting Subscribe frame is handled."""
+    """The coordinator's reply to a request to start a shared rule.
+
+    It is stored until the waiting Subscribe frame is handled.
+    """
 
 
 class ConditionRequests:

@@ -44,7 +44,10 @@ FIRST_CONNECTION: Final = -(1 << 40)
 LOOK_MS: Final = 250
 RECEIVE_WINDOW: Final = 256
 MAX_DELIVER: Final = 1 << 30
-"""The delivery limit of a condition's session: effectively none, so that no result becomes a dead letter."""
+"""The maximum number of delivery attempts for a rule's result.
+
+It is effectively unlimited, so that no result of a condition becomes a dead letter.
+"""
 
 
 class ConditionEndpoint(ClientEndpoint):

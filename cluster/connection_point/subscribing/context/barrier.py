@@ -1,4 +1,4 @@
-"""A barrier that detects when every matcher has processed all publications that the access points sent before it.
+"""A barrier for waiting until the matchers have processed all publications that are already on their way to them.
 
 A subscription change reaches a matcher after everything that its access point sent earlier. So a barrier is one no-op
 change (removing a nonexistent subscription) through each access point to each matcher. Clients that wait at the same
@@ -62,7 +62,10 @@ class MatcherBarrier:
 
 
 def _one_for_each_matcher(first: int, views: list[View]) -> list[int]:
-    """Choose subscription ids from `first` upwards, so that one is routed to each matcher in these cluster views."""
+    """Return subscription ids that together are routed to every matcher.
+
+    The ids are chosen from `first` upwards, and cover the matchers of all the given cluster views.
+    """
     chosen = set()
     for view in views:
         missing = {slot for copy in view.copies for slot in copy.matchers}

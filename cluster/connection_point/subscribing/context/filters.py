@@ -67,7 +67,10 @@ class Filing:
         self._job: FilterJob[NormalisedTree] | None = None
 
     def job(self, permission: Permission, limits: FilterLimits) -> FilterJob[NormalisedTree]:
-        """Return the job that computes the normal form, so that the worker process can run it in advance."""
+        """Return the job that normalises this filter.
+
+        The worker process can run the job before its result is needed.
+        """
         if self._job is None or self._job.task.permission is not permission:
             self._job = FilterJob(TreeTask(self._tree, permission, limits))
         return self._job
@@ -80,8 +83,9 @@ class Filing:
         return form
 
     def form(self, permission: Permission, limits: FilterLimits) -> bytes:
-        """Return the encoded normal form of filter and permission combined. If that is too large, return the form of
-        the permission alone.
+        """Return the encoded normal form of the filter, restricted to what the user may receive.
+
+        If that exceeds a limit, return the normal form of the user's permission alone.
         """
         with contextlib.suppress(FilterError):
             return self.checked_form(permission, limits)
@@ -98,10 +102,13 @@ class ContextFilter:
     filings: list[Filing] = field(default_factory=list)
     """The versions of the filter that the matchers index: one, or old and new while its variables change."""
     served: Tree | None = None
-    """The filter with the earlier `$name` values, whose retained publications were delivered; None if unknown."""
+    """The version of the filter for which retained publications have already been delivered.
+
+    It has the earlier `$name` values substituted. None if unknown.
+    """
 
     def filing(self, changed: Mapping[SharedPredicate, Tree]) -> Filing:
-        """Return the filter for the matchers to index, with the `changed` predicates replaced and the others kept."""
+        """Build the filter that the matchers should index, using the new predicates in `changed`."""
         return Filing(filled(self.template, (changed.get(one, one.filed) for one in self.predicates)))
 
     def filed_form(self, permission: Permission, limits: FilterLimits) -> bytes:
@@ -116,11 +123,16 @@ class ProposedFilter:
 
     filter: ContextFilter
     any_context: Filing | None = None
-    """The filter widened to any `$name` values, to test whether one that matches nothing now could ever match."""
+    """A version of the filter that covers all possible values of its `$name` variables.
+
+    It shows whether a filter that matches nothing now could ever match.
+    """
 
     def jobs(self, permission: Permission, limits: FilterLimits) -> Iterator[FilterJob[NormalisedTree]]:
-        """Yield the one or two jobs that validate the filter. The last job's result counts. A job that is unfinished
-        when the next is requested runs inline.
+        """Yield the jobs that validate the filter. The last job's result is the verdict.
+
+        A second job follows only if the filter matches nothing with the current `$name` values. If the first job is
+        unfinished when the second is requested, it runs inline.
         """
         job = self.filter.filings[0].job(permission, limits)
         yield job
@@ -142,14 +154,16 @@ class ContextFilters:
         self._context = context
         self.valid = valid
         self.unserved: set[int] = set()
-        """The subscriptions that want retained publications, and may lack some that match the current values."""
+        """The subscriptions that may still be owed retained publications that match the current `$name` values."""
         self.by_number: dict[int, ContextFilter] = {}
-        """The filters by subscription number. A filter stays here after an update removes its variables, because
-        matches of its widened earlier form may still arrive.
+        """The filters by subscription number.
+
+        A filter stays here after an update removes its variables, because matches of its widened earlier form may still
+        arrive.
         """
         self.predicates: dict[str, SharedPredicate] = {}
         self.changes: deque[int] = deque()
-        """The numbers of these subscriptions' changes that may still be unconfirmed, ascending."""
+        """The numbers of the filter updates that the matchers may not have confirmed yet, ascending."""
         self.changed_us = 0
         """When the client last changed its `$name` values, in microseconds since 1970."""
         self._exact: dict[int, Tree] = {}
@@ -157,10 +171,16 @@ class ContextFilters:
         self._proposed: ProposedFilter | None = None
         """The prepared filter of the client's next Subscribe frame; dropped when variables or predicates change."""
         self._refiled: set[int] = set()
-        """Subscriptions for which the matchers may have missed publications accepted up to `_refiled_us`."""
+        """The subscriptions to match locally, because the matchers may have missed their publications.
+
+        This applies to the publications accepted up to `_refiled_us`.
+        """
         self._refiled_us = 0
         self._had: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
-        """Recent deliveries, oldest first, to subscriptions that want retained publications, for deduplication."""
+        """The recently delivered publications, oldest first, so that none is sent again as a retained publication.
+
+        Only the subscriptions that want retained publications are tracked.
+        """
 
     @classmethod
     def restored(cls, context: Context, valid: set[int], texts: Mapping[int, str]) -> ContextFilters | None:
@@ -185,8 +205,9 @@ class ContextFilters:
         return self._proposed
 
     def checked(self, template: Tree, permission: Permission, limits: FilterLimits) -> ContextFilter:
-        """Validate a new filter with `$name` variables, and return it for `add`. Raises FilterError if it is invalid,
-        or if it can match nothing whatever their values.
+        """Validate a new filter that uses `$name` variables, and return it for `add`.
+
+        Raises FilterError if the filter is invalid, or if no values of the variables would let it match.
         """
         proposed, self._proposed = self.proposed(template), None
         *_, last = (job.take() for job in proposed.jobs(permission, limits))
@@ -238,7 +259,10 @@ class ContextFilters:
         return found
 
     def switch(self, exact: Mapping[SharedPredicate, Tree], filed: Mapping[SharedPredicate, Tree], now_us: int) -> None:
-        """Activate the predicates' new exact and widened forms after the client's `$name` values have changed."""
+        """Switch the predicates to the client's new `$name` values.
+
+        `exact` has the new predicates, and `filed` has their widened versions for the matchers.
+        """
         for one, tree in exact.items():
             one.exact, one.filed = tree, filed.get(one, one.filed)
         self._exact = {}
@@ -246,8 +270,9 @@ class ContextFilters:
         self.changed_us = now_us
 
     def distrust(self, numbers: Iterable[int], until_us: int) -> None:
-        """Recheck these subscriptions for publications accepted up to `until_us`, even if the matchers did not match
-        them.
+        """Match these subscriptions locally for a while, because the matchers may miss their publications.
+
+        This applies to the publications accepted up to `until_us` that arrive for any filter with variables.
         """
         self._refiled.update(numbers)
         self._refiled_us = max(self._refiled_us, until_us)

@@ -54,8 +54,10 @@ from cluster.wire.frames import Done, Refused, SetContext
 
 WAIT = 0
 REQUEST_US, BIND_US, FILE_US = 20, 10, 20
-"""Estimated CPU microseconds to accept a request, to substitute `$name` values into one predicate, and to build or send
-one filter for the matchers.
+"""Estimated CPU times, in microseconds, of the steps that apply new `$name` values.
+
+The steps are: accept a request, substitute the values into one predicate, and build or send one filter for the
+matchers.
 """
 TURN_US, ROUND_US = 500, 3000
 """CPU budgets in µs for applying new `$name` values: per client, and for all clients, in one scheduling round."""
@@ -78,8 +80,9 @@ class ContextRequests:
 
 @dataclass(slots=True)
 class ContextChange:
-    """A validated context change: the new values, the changed predicates, and the filters to reindex by
-    subscription.
+    """A validated update of a client's `$name` variables, ready to be applied.
+
+    It holds the new values, the changed predicates, and the filters to reindex by subscription number.
     """
 
     context: dict[str, Scalar]
@@ -206,8 +209,9 @@ class ContextSwitching:
             self._out.append(Again())
 
     def _turn(self, requests: ContextRequests) -> int:
-        """Work on one client's `$name` changes for one time slice, and requeue the client if work remains. Return the
-        CPU time used. The client must not be in `_busy`.
+        """Process one client's variable updates for one time slice, and return the CPU time used.
+
+        The client is requeued if work remains. It must not be in `_busy` when this is called.
         """
         session = requests.session
         # While a durable session migrates, the source and the destination must keep the same context.
@@ -365,8 +369,10 @@ class ContextSwitching:
         self._validity.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
-        """End a change of `$name` values, during which the matchers hold two versions of each filter. Once in-flight
-        publications are matched, keep only the old (`keep` = 0) or the new (1).
+        """Finish a variable update by removing the unneeded version of each filter from the matchers.
+
+        During the update, the matchers hold an old and a new version. Once the publications in flight are matched, only
+        the old (`keep` = 0) or the new (1) is kept.
         """
         barrier = self._barrier.next
         while not self._barrier.has_passed(barrier):
@@ -386,7 +392,7 @@ class ContextSwitching:
         return FILE_US + len(form) // 100
 
     def _unconfirmed(self, filters: ContextFilters) -> deque[int]:
-        """Return the client's filter changes from the oldest unconfirmed one on, and forget the earlier ones."""
+        """Drop the confirmed changes from the front of the client's queue of filter changes, and return the queue."""
         while filters.changes and filters.changes[0] not in self._changes.in_flight:
             filters.changes.popleft()
         return filters.changes
@@ -404,7 +410,10 @@ class ContextSwitching:
 
 
 def _template_of(session: Session, number: int, parsed: ParsedSubscription) -> Tree | None:
-    """Return the new filter's tree if the subscription uses `$names` or used them before; otherwise None."""
+    """Return the syntax tree of a new filter that needs `$name` variable handling, or None.
+
+    A subscription needs it if its filter uses variables, or used them before.
+    """
     return parsed.template if not parsed.normal_form or session.context_filter(number) is not None else None
 
 
