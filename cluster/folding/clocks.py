@@ -1,4 +1,4 @@
-"""The clock of one key in event time, and the detection of steps of the broker's wall clock.
+"""Tracks event time for each grouping key of a rule, and detects jumps of the broker's wall clock.
 
 A key's clock relates two timelines: the timestamps of the key's readings, and the *rule time*, which is the broker's
 time without clock steps and outages. Between readings, the key's time advances at the pace of the rule time.
@@ -13,49 +13,72 @@ from cluster.timestamps import EARLIEST
 
 EARLIEST_US = round(EARLIEST) * SECOND
 JITTER_US = 5 * SECOND
-"""How much the latency of a device's readings may vary before the variation counts as a change of its clock."""
+"""The tolerated jitter in a device's latency. A larger variation counts as a change of the device's clock."""
 CONFIRMED_US = 30 * SECOND
-"""How long a device must keep to an implausible clock before the key adopts that clock."""
+"""How long a device must send consistently wrong timestamps before they are corrected instead of skipped."""
 EVEN_INTERVALS = 4
 """The number of about equal intervals after which a key's readings count as evenly spaced."""
 STEP_US = SECOND
-"""A correction of the broker's wall clock beyond this size is a step. The grace period absorbs smaller ones."""
+"""A change of the broker's wall clock by more than this counts as a clock jump.
+
+The grace period absorbs smaller corrections.
+"""
 
 OWN, ASSUMED, INHERITED = range(3)
-"""Where a key's time comes from: its readings, the broker (no reading yet), or stored state with one clock per rule."""
+"""The possible sources of a key's event time.
+
+OWN is the key's readings. ASSUMED is the broker's clock, before the first reading. INHERITED is state stored in format
+1, which had one clock per rule.
+"""
 
 
 class KeyClock(msgspec.Struct, array_like=True, gc=False):
-    """The event time of one key. Times are on the key's timeline, unless they are described as rule time."""
+    """The event-time clock of one grouping key, driven by the timestamps in its readings.
+
+    Times are on the key's timeline, unless they are described as rule time.
+    """
 
     newest_us: int
     """The latest timestamp of the key's readings."""
     arrived_us: int
-    """The rule time at which that timestamp first arrived."""
+    """When the newest timestamp first arrived, by the rule's clock."""
     origin: int = OWN
     done_us: int = -(1 << 62)
-    """A reading before this time is too late to be put in order. For periodic reports: the periods up to this time
-    are closed.
+    """The cutoff for late readings: an older reading can no longer be put in order.
+
+    For periodic reports, the periods up to this time are closed.
     """
     time_us: int = -(1 << 62)
     """The time of the key's latest processed reading or timer."""
     is_live: bool = False
-    """Whether the last two timestamps were as far apart as their arrivals, unlike those of a replay or backfill."""
+    """Whether the key's readings arrive in real time, rather than as a replay or backfill.
+
+    That is the case if the last two timestamps were as far apart as their arrivals.
+    """
     shift_us: int = 0
     """The correction that is added to the device's timestamps, after the key has adopted a wrong clock."""
     suspect: tuple[int, int] | None = None
-    """The uncorrected timestamp and the rule time of the first in a series of implausible readings."""
+    """The first reading in the current run of implausible timestamps: (timestamp, arrival time).
+
+    The timestamp is uncorrected, and the arrival time is in rule time.
+    """
     gap: tuple[int, int] | None = None
-    """The start and length of a gap in the key's timestamps that an outage or a clock step explains."""
+    """(start, length) of a gap in the readings that was caused by an outage or a clock jump."""
     interval_us: int = 0
     intervals: int = 0
-    """How many consecutive intervals, up to the newest timestamp, were about as long as `interval_us`."""
+    """How many of the latest readings in a row were about `interval_us` apart."""
     uneven_us: int = -(1 << 62)
-    """The latest timestamp before which a reading may be missing, because the spacing of the timestamps changed."""
+    """The timestamp at which the spacing of the readings last changed.
+
+    A reading may be missing before it.
+    """
 
     @property
     def excused_us(self) -> int:
-        """The length of the outages since the newest timestamp. A device's clock counts them; rule time does not."""
+        """The total outage time since the key's newest reading.
+
+        A device's clock runs on during an outage, whereas rule time does not.
+        """
         return self.gap[1] if self.gap is not None and self.gap[0] == self.newest_us else 0
 
     def expected_us(self, now_us: int) -> int:
@@ -63,7 +86,10 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         return self.newest_us + now_us - self.arrived_us if now_us > self.arrived_us else self.newest_us
 
     def corrected_us(self, own_us: int, expected_us: int, wall_us: int) -> int:
-        """Return a timestamp with the key's correction, unless the device's or the broker's clock is right again."""
+        """Correct a timestamp from a device whose clock is known to be off.
+
+        The timestamp is returned unchanged if the device's or the broker's clock is right again.
+        """
         shifted_us = own_us + self.shift_us
         if self.is_live and own_us > shifted_us and abs(own_us - wall_us) <= JITTER_US:
             return own_us
@@ -73,7 +99,7 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         return shifted_us if is_backfill else own_us
 
     def confirms(self, own_us: int, now_us: int, *, may_stand: bool) -> bool:
-        """Record an implausible timestamp, and return whether it continues a series that shows a wrong clock.
+        """Record an implausible timestamp, and return whether the device's clock is now confirmed to be wrong.
 
         Args:
             may_stand: Whether a repeated timestamp shows a stopped clock, rather than a duplicated old reading.
@@ -86,7 +112,10 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         return False
 
     def advance(self, own_us: int, now_us: int) -> None:
-        """Make `own_us`, which arrived at the rule time `now_us`, the key's newest timestamp."""
+        """Advance the key's clock to the timestamp of a new reading.
+
+        `own_us` is the timestamp, and `now_us` is the rule time of its arrival.
+        """
         elapsed_us = now_us - self.arrived_us
         error_us = abs(own_us - self.newest_us - elapsed_us)
         self.is_live = error_us < JITTER_US and error_us < elapsed_us // 2 and self.origin == OWN
@@ -106,12 +135,14 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
             self.interval_us, self.intervals = interval_us, 1
 
     def is_complete(self, watermark_us: int) -> bool:
-        """Return whether the readings after the watermark are evenly spaced, so that none of them seems missing."""
+        """Return whether no reading seems to be missing after the watermark, judging by their even spacing."""
         return self.intervals >= EVEN_INTERVALS and self.uneven_us <= max(watermark_us, self.done_us)
 
     def fire_until_us(self, at_us: int) -> int:
-        """Return the time up to which timers fire before a reading at `at_us`. Later timers fall into the excused gap,
-        so the reading can still cancel them.
+        """Return the time up to which timers should fire before a reading at `at_us` is processed.
+
+        That is `at_us`, less any gap caused by an outage or a clock jump. The reading can thus still cancel the timers
+        that became due only because of the gap.
         """
         if self.gap is None or at_us <= self.gap[0]:
             return at_us

@@ -309,14 +309,14 @@ def _window(accumulator: Accumulator) -> SlidingWindow:
 
 
 def accepted(function: str, value: Any) -> Any:
-    """Return what an aggregate function takes from its operand's value, or None if the function skips the value."""
+    """Convert a value to the input of an aggregate function. Return None if the function ignores the value."""
     if function == "count":
         return None if value is None else 1
     return value if type(value) is float or type(value) is int or function in ("first", "last", "previous") else None
 
 
 def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
-    """Compile an `or`, which stops at the first true operand, or (if not `decisive`) an `and`, at the first false."""
+    """Compile a short-circuiting `or` if `decisive` is true, otherwise an `and`."""
 
     def joined(attributes: Attributes, memory: Memory) -> bool | None:
         result: bool | None = not decisive

@@ -44,9 +44,12 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 class ConditionRow(FoldRow, array_like=True, tag=10):
     state: int = OFF
     state_us: int = NEVER
-    """The time at which the delay before reporting the condition's start (`lasting`) or end (`ended_for`) is over."""
+    """When the pending start or end of the alarm is due to be reported.
+
+    The options `lasting` and `ended_for` set the delay.
+    """
     since_us: int = 0
-    """The time at which the condition started or, while its end is waiting to be reported, ended."""
+    """When the condition started, or when it ended if the end has not been reported yet."""
     newest: Arrival | None = None
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
@@ -106,7 +109,10 @@ class ConditionRule(ExpressionRule):
         return results
 
     def _is_over(self, attributes: Attributes, memory: list[Accumulator]) -> bool | None:
-        """Evaluate the end condition. If `until` is unknown, a true `when` still shows that the alarm goes on."""
+        """Return whether the alarm's end condition holds, or None if that is unknown.
+
+        If `until` is unknown, a true `when` still shows that the alarm goes on.
+        """
         over: bool | None = None if self._until is None else self._until(attributes, memory)
         if over is not None:
             return over

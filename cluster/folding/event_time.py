@@ -39,9 +39,15 @@ from cluster.timestamps import unambiguous_seconds_at
 FARTHEST_S = 10**10
 """The largest distance from 1970 at which a timestamp is valid (317 years)."""
 LIVE_US = 86_400 * SECOND
-"""A key whose time is further than this behind the broker's is taken for a replay, unless it advances in real time."""
+"""Readings that lag the broker's clock by more than this are treated as a replay of old data.
+
+A key whose time advances in real time counts as live despite the lag.
+"""
 LEAP_US = 2 * 366 * 86_400 * SECOND
-"""A timestamp this far from its key's time is corrupt, unless the broker's clock or the next reading supports it."""
+"""A timestamp that jumps by more than this is treated as corrupt.
+
+The jump is measured from the key's time. It is accepted if the broker's clock or the next reading supports it.
+"""
 CLOCK_SIZE, BUFFERED_SIZE = 500, 120
 """Estimated memory in bytes of a key's clock, and of a reading's entry in the key's buffer."""
 
@@ -78,9 +84,12 @@ class EventTime:
         self.clocks: dict[Key, KeyClock] = {}
         self._waiting: dict[Key, list[Buffered]] = {}
         self._spare: OrderedDict[Key, None] = OrderedDict()
-        """The keys that have only a clock, least recently used first. They give way when memory is short."""
+        """The keys with no state except a clock, least recently used first. They are evicted when memory is short."""
         self._inherited: list[tuple[int, Key]] = []
-        """A heap of (next timer, key) for the keys that still follow the single clock of a stored rule."""
+        """A heap of (next timer, key) for the keys restored from the old storage format.
+
+        In that format all keys shared one clock, which these keys still follow.
+        """
 
     # Readings ------------------------------------------------------------------------------------------------------
 
@@ -110,7 +119,10 @@ class EventTime:
         return results
 
     def _place(self, clock: KeyClock, own_us: int, attributes: dict[str, Any], now_us: int, wall_us: int) -> int | None:
-        """Return a reading's time on its key's timeline, or None after counting the reading as skipped."""
+        """Validate a reading's timestamp, and return it corrected for the device's clock error.
+
+        If the reading must be skipped, count it and return None.
+        """
         is_usual = not clock.shift_us and clock.origin == OWN and clock.done_us <= own_us <= wall_us + SKEW_US
         if is_usual and clock.newest_us <= own_us < clock.newest_us + LEAP_US:
             clock.suspect = None
@@ -149,7 +161,11 @@ class EventTime:
     def _accept(
         self, key: Key, clock: KeyClock, at_us: int, arrival: Arrival, now_us: int, wall_us: int
     ) -> list[RuleResult]:
-        """Move the key's clock to a reading's time. Return the results that a change of timeline causes."""
+        """Advance the key's clock to a reading's time, and return any rule results that this triggers.
+
+        Results arise only when the key changes timeline: at an expected key's first reading, or when a device's clock
+        is set.
+        """
         results: list[RuleResult] = []
         if clock.origin == ASSUMED and (row := self._table.rows.get(key)) is not None:
             # The key is listed in `expect`, and has been watched on the broker's clock until now.
@@ -243,7 +259,7 @@ class EventTime:
     # Time ----------------------------------------------------------------------------------------------------------
 
     def due_us(self, key: Key) -> int:
-        """Return the rule time at which the key's watermark reaches its next timer or buffered reading, or NEVER."""
+        """Return when the key's next timer or buffered reading is due by the rule's clock, or NEVER."""
         clock = self.clocks.get(key)
         next_us = NEVER if clock is None else self._next_us(key, clock)
         if clock is None or next_us == NEVER:
@@ -251,7 +267,10 @@ class EventTime:
         return next_us + self._late_us - clock.newest_us + clock.arrived_us
 
     def advance(self, key: Key, now_us: int) -> list[RuleResult]:
-        """Process what the watermark of an idle key has reached at the rule time `now_us`."""
+        """Process an idle key's timers and buffered readings that are due at `now_us`.
+
+        `now_us` is in rule time.
+        """
         return self.flush(key, self.clocks[key].expected_us(now_us) - self._late_us)
 
     def flush(self, key: Key, until_us: int) -> list[RuleResult]:
@@ -279,7 +298,10 @@ class EventTime:
         return results
 
     def outage(self, length_us: int, wall_us: int, now_us: int) -> None:
-        """Excuse the gap that an outage, which began at `wall_us`, leaves in the timestamps of each live key."""
+        """Record a broker outage, so that the gap in readings is not blamed on the devices.
+
+        The outage began at `wall_us`. Only the keys that were live are excused.
+        """
         for key, clock in self.clocks.items():
             clock.arrived_us = min(clock.arrived_us, now_us)
             is_live = clock.is_live or clock.excused_us or wall_us - clock.expected_us(now_us) < LIVE_US
@@ -288,7 +310,10 @@ class EventTime:
             self._changed(key)
 
     def _follow(self, key: Key, own_us: int) -> list[RuleResult]:
-        """Let a replayed reading advance the keys that still share one clock, as it did when their state was stored."""
+        """Advance the keys restored from the old storage format to the time of a replayed reading.
+
+        In that format all keys shared one clock, so any reading advanced them all.
+        """
         results: list[RuleResult] = []
         while self._inherited and self._inherited[0][0] <= own_us - self._late_us:
             next_us, other = heappop(self._inherited)
@@ -373,7 +398,10 @@ class EventTime:
         heapify(self._inherited)
 
     def inherited_clocks(self, keys: Iterable[Key], watermark_us: int, now_us: int) -> dict[Key, KeyClock]:
-        """Return clocks for the keys of state in format 1, where all keys had the one watermark `watermark_us`."""
+        """Create per-key clocks for state that was stored in the old format 1.
+
+        In that format, all keys shared the watermark `watermark_us`.
+        """
         clocks = {}
         for key in keys:
             row = self._table.rows.get(key)

@@ -55,7 +55,7 @@ COUNTED_UNITS: dict[str, tuple[type[Readings | Months], int]] = {
     "month": (Months, 1),
     "year": (Months, 12),
 }
-"""The units that follow a number as a separate word, with the span that each gives and its multiplier."""
+"""Maps unit words such as `readings` and `years` to their span class and multiplier."""
 MAX_VALUES = 256
 """Maximum number of values in one expression. Evaluation can recurse once per value."""
 MAX_ROW_FUNCTIONS = 16

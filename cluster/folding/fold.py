@@ -102,7 +102,10 @@ class Fold:
         self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
         self.clock_us = since_us
-        """The rule's clock, in rule time. All timers up to this time have fired."""
+        """The time up to which the rule has advanced. All timers up to it have fired.
+
+        It is in rule time, which excludes clock steps and outages.
+        """
         self._skew_us = self._former_skew_us = 0
         """Wall-clock time minus rule time, now and before the latest step of the wall clock."""
         self._context = context
@@ -291,7 +294,10 @@ class Fold:
             self._skew_us = min(self._skew_us + round(by_us / period) * period, 0)
 
     def hold(self, until_us: int) -> None:
-        """Stop the event time of idle keys until `until_us`, because backpressure may be delaying their readings."""
+        """Pause the clocks of idle keys until `until_us`.
+
+        Backpressure may be delaying their readings.
+        """
         if self._event_time is not None:
             self._skew_us += max(until_us - self.due_us, 0)
 
@@ -489,8 +495,9 @@ class Fold:
             self._schedule(key)
 
     def _replay(self, found: FoldState, steps: Mapping[Key, list[RowStep]]) -> None:
-        """Replay a key's logged readings and timers, under the limits that applied then. Their results were already
-        emitted, and are dropped.
+        """Rebuild the keys' state by replaying their logged readings and timers.
+
+        The replay uses the limits that applied originally. Its results were already emitted, and are dropped.
         """
         rule = _rule_of(self.query, FoldLimits(parts=found.parts), self._context)
         rule.set_pause(found.pause)
@@ -508,7 +515,10 @@ class Fold:
 
 
 def _states(query: Query) -> list[str]:
-    """Return the result types that state a key's current condition. Retiring a key withdraws each of them."""
+    """Return the result types that describe a key's current state, such as "entered" or "silent".
+
+    Retiring a key withdraws each of them.
+    """
     states = ["entered"] * (query.when is not None) + ["silent"] * (query.silent is not None)
     return states or ["report" if query.rule == "show" else "reading"]
 

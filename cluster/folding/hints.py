@@ -69,7 +69,10 @@ def _follows(node: object) -> str:
 
 
 def _current_names(node: expression.Node) -> set[str]:
-    """Return the attributes that a comparison reads from the current reading. Without them, it is unknown."""
+    """Return the attributes that a comparison needs from the current reading.
+
+    If one of them is missing, the comparison evaluates to unknown.
+    """
     if isinstance(node, PresentValue):
         return {node.name}
     if isinstance(node, Compared | Arithmetic | Absolute):

@@ -152,10 +152,11 @@ class ValueCheck:
 
 
 def reach_us(query: Query) -> int:
-    """Return how much older than its key's newest reading a reading may be, and still be of use to the rule.
+    """Return how late an out-of-order reading may be and still be used by the rule.
 
-    An old reading must not replace a newer state. But it still belongs in a total or in a window, and where a key
-    combines several devices, an old reading may be the newest one of its device.
+    Lateness is measured from the key's newest reading. An old reading must not replace a newer state. But it still
+    belongs in a total or in a window, and where a key combines several devices, an old reading may be the newest one of
+    its device.
     """
     nodes = list(walk(*expressions_of(query)))
     aggregates = [node for node in nodes if isinstance(node, Aggregate)]
@@ -188,7 +189,7 @@ def combines_devices(query: Query) -> bool:
 
 
 def alarms_on_absence(query: Query) -> bool:
-    """Return whether a lack of readings can start the rule's alarm through a window, as in `count(x, 5m) < 3`."""
+    """Return whether the alarm can be triggered by too few readings, as in `count(x, 5m) < 3`."""
 
     def shrinks(node: Node) -> bool:
         return any(

@@ -32,7 +32,7 @@ from cluster.language.context import Context
 from cluster.timestamps import seconds_at
 
 PUBLISHER_SIZE, HELD_SIZE, NAME_SIZE = 300, 80, 180
-"""Estimated memory in bytes of the buffer's entries for a publisher, a reading and a value of `latest`."""
+"""Estimated bytes of buffer overhead per publisher, per reading, and per distinct value of the `latest` attribute."""
 
 
 class PeriodRow(FoldRow, array_like=True, tag=15):
@@ -95,7 +95,11 @@ class PeriodRule(ExpressionRule):
         return self._urgent is not None and not self._memory.used and self._urgent(attributes, []) is True
 
     def _is_superseded(self, row: PeriodRow, attributes: dict[str, Any]) -> bool:
-        """With `at`, return whether the buffered reading with the same value of `latest` has a later timestamp."""
+        """Return whether a newer reading from the same source is already buffered.
+
+        The source is the value of the attribute that `latest` names. This applies only to a rule with both `at` and
+        `latest`.
+        """
         if self._at is None or self._latest is None:
             return False
         name: Any = attributes.get(self._latest)

@@ -29,7 +29,7 @@ from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 OPTION_WORDS = sorted({option for options in OPTIONS.values() for option in options} | {*COMMON_OPTIONS})
 TIMES = ("lasting", "ended_for", "silent", "every", "within", "late", "lifetime")
 SPANS = ("every", "within")
-"""The options among TIMES that also accept a number of readings or months."""
+"""The rule options that accept a number of readings or months as well as a duration."""
 CONDITIONS = ("when", "until", "urgent", "only")
 COUNTS = {"top": MAX_TOP, "at_most": MAX_AT_MOST}
 NAMES = ("distinct", "latest", "at")

@@ -43,7 +43,10 @@ _waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
 
 @dataclass(slots=True)
 class _LargeRow:
-    """For a key stored as a snapshot plus a log: the space left in the log, and the number of its last record."""
+    """Tracks the change log of a key whose state is too large to rewrite on every change.
+
+    The log follows a snapshot. This holds the space left in the log, and the number of its last record.
+    """
 
     bytes_left: int
     steps_left: int = MAX_STEPS

@@ -38,11 +38,14 @@ class ReportRow(FoldRow, array_like=True, tag=17):
     reported: int = 0
     """The first period that has not been reported yet."""
     counters: dict[int, Number] = msgspec.field(default_factory=dict)
-    """For each `increase`, by its position in the report: the counter's last value before the oldest pane."""
+    """The baseline for each `increase` aggregate: the counter's last value before the stored periods.
+
+    The index is the aggregate's position in the report.
+    """
     readings: int = 0
     """With `every N readings`: the number of readings so far."""
     text_size: int = 0
-    """How much larger than a number the longest string is that `first` or `last` has stored in a pane."""
+    """The extra bytes needed for the longest string that `first` or `last` has stored, compared with a number."""
 
 
 class ReportRule(Rule):
@@ -113,7 +116,10 @@ class ReportRule(Rule):
         return [report]
 
     def _report(self, row: ReportRow, end: int, at_us: int) -> RuleResult:
-        """Return the report of the window before the period `end`, and drop the panes that no later window includes."""
+        """Build the report for the window that ends just before period `end`.
+
+        The panes that no later window includes are dropped.
+        """
         row.reported = end
         begin = end - self._panes
         joined = self._new_pane()
@@ -130,7 +136,10 @@ class ReportRule(Rule):
         return RuleResult("report", at_us, values=values)
 
     def _drop(self, row: ReportRow, period: int) -> Pane:
-        """Remove and return a pane, and keep the last value of each counter."""
+        """Remove and return one period's partial aggregates.
+
+        Each counter's last value is kept as the baseline for `increase`.
+        """
         pane = row.panes.pop(period)
         for place, (partial, (_, function, _)) in enumerate(zip(pane, self._shown, strict=True)):
             if function == "increase" and isinstance(partial, Endpoints) and isinstance(partial.last, int | float):

@@ -114,10 +114,11 @@ class FoldBudget:
         return self.fill_with(0)
 
     def fill_with(self, extra: int) -> float:
-        """Return the fraction of this budget or of its parent, whichever is higher, that `extra` more bytes would fill.
+        """Return how full the budget would be with `extra` more bytes, as a fraction.
 
-        The parent's last eighth is reserved for its small users. A large user sees the parent as full where the reserve
-        begins. A small user sees only the reserve, so large users cannot affect a small one.
+        The result is the higher of this budget's fraction and its parent's. The parent's last eighth is reserved for
+        its small users. A large user sees the parent as full where the reserve begins. A small user sees only the
+        reserve, so large users cannot affect a small one.
         """
         size, parent = self.size + extra, self._parent
         if parent is None:
@@ -139,9 +140,10 @@ def overflow(what: str, limit: int) -> RefusedError:
 
 
 def full(at_us: int, loss: str, setting: str, **more: Scalar) -> RuleResult:
-    """Return the result that notifies the subscriber of what a rule has lost at the limit named by `setting`.
+    """Build a "full" result, which tells the subscriber that the rule lost data because it reached a limit.
 
     Args:
+        setting: The name of the limit.
         more: Further attributes of the result. `count` is the number of losses that the result stands for.
     """
     return RuleResult("full", at_us, values={"reason": f"{loss}, because {setting} is reached", "count": 1, **more})
@@ -151,7 +153,10 @@ class Rule:
     """The interface of a rule type: how a key's state (`row`) reacts to readings and timers."""
 
     by_clock = False
-    """If true, only the rule's clock fires timers, and out-of-order readings keep their own timestamps."""
+    """Whether timers are fired only by the rule's clock, and never by a reading's timestamp.
+
+    If so, out-of-order readings keep their own timestamps.
+    """
     pause = (0, 0)
     """Start and end of the most recent outage, during which no reading could reach the rule."""
 
@@ -217,11 +222,17 @@ class Rule:
         return False
 
     def shed(self, row: Any, at_us: int) -> list[RuleResult]:
-        """Free part of a key's memory at the client's limit, if the rule can do so and continue. Return the results."""
+        """Free some of a key's memory when the client reaches its memory limit, and return any results.
+
+        A rule that could not continue afterwards frees nothing.
+        """
         return []
 
     def retire(self, row: Any, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
-        """Remove one device from a key that combines several. Return the results, or None if the key lacks it."""
+        """Remove one device from the state of a key that covers several devices.
+
+        Return the results, or None if the key does not include the device.
+        """
         return None
 
     def size(self, row: Any) -> int:

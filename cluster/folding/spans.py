@@ -30,7 +30,7 @@ _FIRST_MONDAY_US = 4 * DAY
 _CYCLE_DAYS, _CYCLE_MONTHS = 146_097, 4800
 """The Gregorian calendar repeats every 400 years. Counting in such cycles avoids the range limits of `date`."""
 _OFFSETS_FROM_US, _OFFSETS_UNTIL_US = -100 * 365 * DAY, 7000 * 365 * DAY
-"""Times outside this range use the UTC offset at the nearer end of the range."""
+"""The range of times for which a zone's UTC offset is looked up. Other times use the offset at the nearer end."""
 _ZONE_NAME = re.compile(r"[A-Z][A-Za-z0-9_+-]{1,30}(/[A-Za-z0-9_+-]{1,30}){0,2}")
 
 
@@ -80,7 +80,10 @@ def _has_zones() -> bool:
 
 
 def fits_local_clock(span: int | Months) -> bool:
-    """Return whether periods of this length start at the same local times every day, or at midnight."""
+    """Return whether a period length can be aligned with a time zone's local clock.
+
+    The length must divide an hour, be whole hours that divide a day, or be whole days or months.
+    """
     return isinstance(span, Months) or HOUR % span == 0 or span % DAY == 0 or (span % HOUR == 0 and DAY % span == 0)
 
 

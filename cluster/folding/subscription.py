@@ -18,9 +18,10 @@ _START = re.compile(r" opened_us [0-9]+$")
 
 
 def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[str, Query | None]:
-    """Return a subscription's filter text and its parsed rule, or None if it has no rule. The rule has no lifetime.
+    """Split a subscription's text into its filter text and its parsed rule (None if it has no rule).
 
-    In the JSON form, the rule is the string under the key `then`. A filter without a rule may be returned unvalidated.
+    Any lifetime is removed from the returned rule. In the JSON form, the rule is the string under the key `then`. A
+    filter without a rule may be returned unvalidated.
 
     Raises:
         FilterError: The subscription is invalid. The position is an offset into the whole text.
@@ -32,13 +33,16 @@ def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple
 
 
 def read_lifetime(text: str) -> tuple[int | None, int | None]:
-    """Return a valid subscription's lifetime, and its start if the text has one, in microseconds."""
+    """Return (lifetime, start time) from a subscription's text, in microseconds. Each is None if absent.
+
+    The text must be valid.
+    """
     rule = _read(text, WIDEST_LIMITS)[1] if _may_have_lifetime(text) else None
     return (None, None) if rule is None else (rule.lifetime, rule.opened_us)
 
 
 def with_start(text: str, start_us: int | None) -> str:
-    """Return a subscription's text with the start of its lifetime, or without one if `start_us` is None."""
+    """Write the start time of a subscription's lifetime into its text. None removes the start time."""
     start = "" if start_us is None else f" opened_us {start_us}"
     if not text.startswith("{"):
         return _START.sub("", text) + start
@@ -47,7 +51,10 @@ def with_start(text: str, start_us: int | None) -> str:
 
 
 def plain_filter(text: str) -> str:
-    """Return the filter of a valid subscription that has only a lifetime after `then`, and any other text unchanged."""
+    """Strip the `then lifetime ...` clause from a subscription that has no rule.
+
+    Any other text is returned unchanged. The subscription must be valid.
+    """
     filter, rule = read_subscription(text, WIDEST_LIMITS) if _may_have_lifetime(text) else (text, None)
     return filter if rule is None else text
 

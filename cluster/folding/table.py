@@ -39,9 +39,12 @@ SUMMARY_FILL, BUFFER_FILL, LARGE_FILL, KEY_FILL = 1 / 2, 3 / 4, 7 / 8, 15 / 16
 LARGE_ROW_SIZE = 4096
 LONG_BUFFER = 16
 SMALL_ROW_SIZE, SMALL_GROWTH = 1024, 32
-"""A small row may always grow by a few bytes, as it does when its newest reading has a longer number."""
+"""A key's state of up to SMALL_ROW_SIZE bytes may always grow by SMALL_GROWTH bytes, even if memory is short.
+
+Such growth occurs when the key's newest reading has a longer number.
+"""
 NOTICE_GAP_US = 60_000_000
-"""While a loss keeps recurring, "full" is repeated at this interval."""
+"""The minimum interval between "full" notices about the same kind of data loss."""
 KEYS_IGNORED = "new keys are ignored"
 SUMMARISED = "long windows are summarised, so a value can stay in its window 1 % too long"
 
@@ -84,9 +87,12 @@ class RowTable:
         self.is_full = False
         """Whether the rule has refused a key, and emitted "full", since it last accepted one."""
         self._has_discarded = False
-        """Whether a row was discarded for lack of memory. New keys then wait for more space, or they would follow."""
+        """Whether a key's state was discarded for lack of memory.
+
+        New keys then wait for more free space than usual, or they would be discarded too.
+        """
         self._losses: dict[str, tuple[int, int]] = {}
-        """For each recurring loss: when "full" last reported it, and how often it has occurred since."""
+        """For each kind of data loss: when the subscriber was last notified, and the number of losses since."""
         self.changes: FoldChanges | None = None
         """Changes that are not yet persisted; None if the rule is not durable."""
         self.skips = Skips()
@@ -156,7 +162,10 @@ class RowTable:
         return results
 
     def _discard(self, key: Key, at_us: int, setting: str) -> list[RuleResult]:
-        """Delete a key's row. Return a "full" result for each of its active alarms, or one if it has none."""
+        """Discard a key's state at a limit, and return the "full" notices for the subscriber.
+
+        There is one notice for each of the key's active alarms, or a single one if it has none.
+        """
         alarms = []
         if key in self.rows:
             alarms = [one.what for one in self.rule.current(self.rows[key]) if one.what in ("entered", "silent")]
@@ -169,13 +178,13 @@ class RowTable:
         return self.budget.fill >= (BUFFER_FILL if length > LONG_BUFFER else LARGE_FILL)
 
     def report_overflow(self, key: Key, arrival: Arrival, at_us: int, setting: str = BYTES_SETTING) -> list[RuleResult]:
-        """Return the "full" result for a reorder buffer that overflows at a reading, unless one was emitted lately."""
+        """Return a "full" notice that the reorder buffer has overflowed, unless one was sent recently."""
         return self._report(key, arrival, at_us, "readings are processed without waiting for earlier ones", setting)
 
     def _report(
         self, key: Key, arrival: Arrival, at_us: int, loss: str, setting: str, *, at_once: bool = False
     ) -> list[RuleResult]:
-        """Count a recurring loss, and return a "full" result with the count if one is due."""
+        """Count one data loss, and return a "full" notice for the subscriber unless one was sent recently."""
         reported_us, count = self._losses.get(loss, (NEVER, 0))
         if not at_once and abs(arrival.time_us - reported_us) < NOTICE_GAP_US:
             self._losses[loss] = reported_us, count + 1
@@ -224,7 +233,10 @@ class RowTable:
         self.charge(-row.size)
 
     def rewrite(self, key: Key) -> None:
-        """Record that a key's row has changed in a way that replaying its readings and timers would not repeat."""
+        """Mark a key's state to be persisted in full.
+
+        This is needed after a change that replaying the key's readings and timers would not reproduce.
+        """
         if self.changes is not None:
             self.changes.rows[key] = None
 

@@ -39,12 +39,15 @@ from cluster.language.context import Context
 from cluster.language.tree import INTEGER_LOWEST, Scalar
 
 Place = tuple[Number, int]
-"""A candidate's sort key: its score and its negated arrival number. The lowest place ranks first."""
+"""A reading's sort key in the ranking: (score, negated arrival number). The lowest ranks first."""
 RANKING_SIZE, CANDIDATE_SIZE, NAME_SIZE = 500, 280, 200
 """Estimated memory in bytes of an empty ranking, of a candidate without its reading, and of a candidate's name."""
 PRUNE_SLACK = 4
 TRIMMED = 8
-"""A full ranking discards one in this many candidates, so that it is not full again at the next reading."""
+"""When a ranking is full, 1/TRIMMED of its readings are discarded.
+
+That leaves space, so that it is not full again at the next reading.
+"""
 
 
 class Candidate(msgspec.Struct, array_like=True, gc=False):
@@ -55,7 +58,10 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
     time_us: int
     arrival: Arrival
     given: bool = False
-    """Whether the reading has been emitted. With `latest`: whether it is in the top k."""
+    """Whether the reading has been emitted.
+
+    For a rule with the `latest` option, whether the reading is currently in the top k.
+    """
     number: int = 0
     """The reading's position among the key's readings, from 1."""
     name: Key = b""
@@ -74,20 +80,26 @@ class TopRow(FoldRow, array_like=True, tag=13):
     """The per-key state of a `top` rule."""
 
     unindexed: list[Candidate] = msgspec.field(default_factory=list)
-    """The candidates as format 1 stored them, best first and without numbers. Empty once they are loaded."""
+    """The candidates read from the old storage format 1; empty once they are converted.
+
+    That format stored them best first and without numbers.
+    """
     bytes: int = 0
     candidates: dict[int, Candidate] = msgspec.field(default_factory=dict)
     """The candidates by number, oldest first."""
     ranking: list[Place] = msgspec.field(default_factory=list)
-    """The places of the ranked candidates, best first."""
+    """The sort keys of the ranked candidates, best first."""
     names: dict[Key, list[int]] = msgspec.field(default_factory=dict)
-    """The numbers of each name's candidates, oldest first. The oldest is also the best, and only it is ranked."""
+    """For each value of the `distinct` or `latest` attribute, the numbers of its candidates, oldest first.
+
+    The oldest is also the best, and only it is ranked.
+    """
     count: int = 0
     """The number of the newest reading."""
     pruned_to: int = 0
     """How many candidates the last pruning left."""
     expired: int = 0
-    """No candidate has this number or a lower one."""
+    """All candidates numbered up to this one have been removed."""
 
     def __post_init__(self) -> None:
         if self.unindexed:
@@ -121,7 +133,10 @@ class TopRow(FoldRow, array_like=True, tag=13):
         return len(numbers) == 1
 
     def remove(self, one: Candidate) -> None:
-        """Remove the oldest or the newest candidate of a name."""
+        """Remove a candidate from the store and the ranking.
+
+        It must be the oldest or the newest of the candidates with its name.
+        """
         del self.candidates[one.number]
         self.bytes -= one.size
         numbers = self.names.get(one.name)
@@ -158,7 +173,10 @@ class TopRule(Rule):
         return TopRow(time_us=at_us)
 
     def take(self, row: TopRow, arrival: Arrival, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Rank a reading. It is ignored if its score is not a number, or if it lacks the attribute that names it."""
+        """Add a reading to the ranking, and return the results.
+
+        The reading is ignored if its score is not a number, or if it lacks the `distinct` or `latest` attribute.
+        """
         value = self._by(attributes, [])
         if type(value) is not int and type(value) is not float:
             return []
@@ -232,7 +250,10 @@ class TopRule(Rule):
         return results
 
     def _departures(self, row: TopRow, at_us: int, new: Candidate | None, removed: list[Candidate]) -> list[RuleResult]:
-        """With `latest`: return a "left" result, with its newest reading, for each name that has left the top k."""
+        """Return a "left" result for each entry, such as a station, that has dropped out of the top k.
+
+        This applies to a rule with `latest`. Each result carries the entry's newest reading.
+        """
         gone = []
         for one in removed:
             if one.given and (new is None or one.name != new.name):
@@ -247,7 +268,11 @@ class TopRule(Rule):
     # Limits ----------------------------------------------------------------------------------------------------------
 
     def _enforce_limit(self, row: TopRow, at_us: int) -> list[RuleResult]:
-        """Prune the candidates, and trim them if they still exceed the limit. A rule with a single ranking ends."""
+        """Reduce the number of stored candidates to the limit.
+
+        Those that cannot reach the top k go first, then the lowest-ranked. A rule with a single ranking ends with an
+        error instead of discarding the latter.
+        """
         self._prune(row)
         if len(row.candidates) <= self._limit:
             return []
@@ -256,7 +281,10 @@ class TopRule(Rule):
         return self._trim(row, at_us, "folding.parts")
 
     def _prune(self, row: TopRow) -> None:
-        """Drop each candidate that k newer candidates with different names outrank."""
+        """Drop the readings that can never reach the top k.
+
+        These are the candidates outranked by k newer ones with different names.
+        """
         if not self._is_latest:
             best: list[tuple[Number, Key | int]] = []  # the k best names among the newer candidates, with their scores
             scores: dict[Key | int, Number] = {}

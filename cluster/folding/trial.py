@@ -35,12 +35,21 @@ class Trial:
         self._now_us = since_us
         self._sequence = 0
         self._elapsed_us = 0
-        """With `at`: how long the recording has lasted, measured by the keys' clocks regardless of their offsets."""
+        """How much event time has passed since the recording began.
+
+        It is used only for a rule with `at`, and is measured by the keys' clocks regardless of their offsets.
+        """
         self._latest: dict[Key, tuple[int, int]] = {}
-        """With `at`: each key's newest timestamp, and the value of `_elapsed_us` when that timestamp was read."""
+        """For each key: (its newest timestamp, the recording's elapsed time at that reading).
+
+        It is used only for a rule with `at`.
+        """
 
     def wait_until(self, time_us: int) -> list[RuleResult]:
-        """Let time pass until a reading's recorded time. Only for a rule without `at`."""
+        """Advance the simulated clock to `time_us`, and return the results that become due.
+
+        Use this only for a rule without `at`.
+        """
         self._now_us = max(self._now_us, time_us)
         return self.fold.advance(self._now_us) if self.fold.due_us <= self._now_us else []
 

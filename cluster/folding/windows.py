@@ -25,7 +25,7 @@ from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 NEVER = 2**62
 """A timestamp in microseconds that is never reached. It means that no timer is set."""
 BUCKETS = 100
-"""The number of intervals in a summarised window."""
+"""The number of buckets into which a large window is compressed to save memory."""
 RESET_BELOW = 0.9
 """A counter has been reset if it falls below this fraction of its value, as in Home Assistant's `total_increasing`."""
 
@@ -47,7 +47,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
     newer_total: Scalar = 0
     """The aggregate of the values in `newer`, if there are any."""
     counts: tuple[list[int], list[int]] | None = None
-    """For a summarised window: the number of values in entries 0 to i, of `older` and of `newer`."""
+    """The cumulative value counts for the entries of `older` and `newer`; None unless the window is summarised."""
     text_size: int = 0
     """The size of the longest string since the window was last empty."""
 
@@ -65,9 +65,9 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
         return 660 + (116 + self.text_size) * entries
 
     def add(self, function: str, time_us: int, value: Scalar, length: int, limit: int) -> None:
-        """Append a value to a window of `length`, and summarise the window above `limit` entries.
+        """Append a value to the window. Timestamps must not decrease.
 
-        Timestamps must not decrease.
+        `length` is the window's length. A window with more than `limit` entries is summarised.
         """
         newer, times = self.newer, self.newer_times
         self.newer_total = combined(function, self.newer_total, value) if newer else value
@@ -90,9 +90,10 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
             self.summarise(function, length)
 
     def summarise(self, function: str, length: int) -> bool:
-        """Merge the values of each interval, now and until the window is empty. Return whether the window changed.
+        """Compress the window to one aggregate per time bucket, and return whether it changed.
 
-        A window with no more entries than a summary would have stays exact.
+        The window stays summarised until it is empty. A window with no more entries than a summary would have stays
+        exact.
         """
         if self.counts is not None or len(self.older) + len(self.newer) <= BUCKETS:
             return False
@@ -217,7 +218,10 @@ class Tally(msgspec.Struct, array_like=True, tag=2, gc=False):
 
 
 class NewestValue(msgspec.Struct, array_like=True, tag=3, gc=False):
-    """An attribute's latest value, for the rule function `last`, and its value at the last result, for `told`."""
+    """The state of the rule functions `last` and `told` for one attribute.
+
+    `newest` is the attribute's latest value, and `told` is its value when the rule last emitted a result.
+    """
 
     newest: Scalar | None = None
     told: Scalar | None = None
@@ -363,7 +367,7 @@ def counter_step(before: Any, after: Any) -> Any:
 
 
 def combined(function: str, older: Any, newer: Any) -> Any:
-    """Return the minimum, maximum, first or last of two values, and for any other function their sum.
+    """Combine two values with an aggregate function: min, max, first, last or, by default, sum.
 
     An integer sum beyond 64 bits becomes a float.
     """
