@@ -125,7 +125,10 @@ def _written(
     patterns: tuple[Pattern, ...],
     shapes: tuple[GeoAtom, ...],
 ) -> Atoms:
-    """Convert an attribute's merged constraints back to tests (atoms), adding a type test only if none implies it."""
+    """Convert an attribute's merged constraints back to a tuple of tests.
+
+    A type test is added only if no other test implies it.
+    """
     atoms: list[AnyAtom] = []
     if interval is not None:
         atoms.append(interval)

@@ -120,7 +120,9 @@ def names_of(predicate: Predicate) -> tuple[str, ...]:
 
 
 def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
-    """Substitute a client's variables into a predicate. Return None if one is unset; an `in` list skips unset ones.
+    """Substitute a client's `$name` variables into a predicate. Return None if a required one is unset.
+
+    An `in` list skips unset variables, and gives None only if no value remains.
 
     Raises:
         FilterError: A value is invalid in its position, such as a string for a latitude.
@@ -145,7 +147,7 @@ class OpenPredicate(msgspec.Struct, frozen=True):
 
     predicate: Predicate
     widens: bool
-    """True if loosening the predicate makes the filter match more; False if it makes it match less (under `not`)."""
+    """Whether loosening the predicate makes the whole filter match more. False if the predicate is negated."""
     unknown: Tree
     """The constant that replaces the predicate while a variable is unset: false, or true if it is negated."""
 

@@ -156,7 +156,7 @@ def explain(tree: Tree, attributes: Mapping[str, object], position: int = 0) -> 
 
 
 def _to_change(node: Explanation, wanted: tuple[bool | None, ...]) -> tuple[Explanation, ...]:
-    """Return the smallest set of predicates to change so that the node has one of the `wanted` values.
+    """Return the fewest predicates whose results must change for the node to evaluate to one of `wanted`.
 
     `wanted` contains either True or False, and optionally None for unknown.
     """
@@ -233,7 +233,10 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
 
 
 def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
-    """Describe how `value` differs from a filter string in `asked` that looks the same. Return "" if none does."""
+    """Explain a mismatch caused by look-alike Unicode characters, or return "" if there is none.
+
+    `value` is the attribute's value, and `asked` holds the filter's values.
+    """
     for one in asked:
         described = difference(value, one) if isinstance(value, str) and isinstance(one, str) else None
         if described is not None:

@@ -25,7 +25,10 @@ from cluster.language.tree import Comparison, Tree, attributes_of, check_limits,
 # `1e15` prints as 18 characters). So a short source fits the size limit without being printed to check.
 _GROWTH = 8
 _EQUALS_TEXT = re.compile(r'([A-Za-z_][A-Za-z0-9_]*) == "([ !#-\[\]-~]*)"')
-"""The canonical text of an exact MQTT topic and similar filters. Clients open thousands, so they bypass the parser."""
+"""Matches simple filters such as `topic == "a/b"`, which skip the parser.
+
+This is the canonical text for an exact MQTT topic, and clients open thousands of those.
+"""
 
 
 class FilterCost(msgspec.Struct, frozen=True):

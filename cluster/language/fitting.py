@@ -175,7 +175,10 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
 
 
 def misfits_of(needs: Mapping[str, int], seen: Seen) -> tuple[Misfit, ...]:
-    """Return the attributes that never had a type in their bitmask. With no readings, every attribute fits."""
+    """Return the attributes that were never observed with a required type.
+
+    `needs` maps each attribute to the bitmask of its accepted types. With no readings, every attribute fits.
+    """
     unfit = [name for name, mask in needs.items() if seen.readings and not mask & seen.kinds(name)]
     return tuple(_misfit(name, needs[name], seen) for name in unfit[:MAX_MISFITS])
 

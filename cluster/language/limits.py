@@ -9,7 +9,7 @@ import msgspec
 VERTICES_MAX = 3_000
 """Maximum number of vertices in the area of one `within` predicate."""
 AREAS_BYTES = 128 << 10
-"""Up to this many bytes of a filter's areas do not count against `FilterLimits.text_bytes`."""
+"""The extra bytes allowed for polygons in a filter's text, on top of `FilterLimits.text_bytes`."""
 
 _STRING = r""" "(?:[^"\\]++|\\.)*+" | '[^']*+(?:''[^']*+)*+' """
 _NAME = r"(?:[\w.]++|`[^`]*+(?:``[^`]*+)*+`)"

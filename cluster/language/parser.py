@@ -46,7 +46,7 @@ class Parser(Generic[Node]):
     connectives: ClassVar[dict[str, Any]]
     """The node classes for "and", "or" and "not"."""
     blames_operand: ClassVar[bool] = False
-    """Whether an invalid range or pattern is reported at its first literal instead of at its operator."""
+    """Whether the error for an invalid range or pattern points at its first literal instead of its operator."""
 
     def __init__(self, tokens: list[Token], limits: FilterLimits) -> None:
         self.tokens = tokens

@@ -86,7 +86,10 @@ def _pair(found: object) -> Point:
 
 
 def _checked(polygons: list[Polygon], order: str = "GeoJSON and WKT put the longitude first") -> str:
-    """Validate the polygons, and return their canonical WKT. `order` explains swapped coordinates."""
+    """Validate the polygons, and return their canonical WKT.
+
+    `order` is the hint for the error message if latitude and longitude seem swapped.
+    """
     count = sum(len(ring) - 1 for polygon in polygons for ring in polygon)
     if count > VERTICES_MAX:
         raise FilterError(f"an area of {count} vertices, more than {VERTICES_MAX}: simplify it", limit=VERTICES_MAX)
@@ -132,7 +135,10 @@ def _shape_problem(ring: Ring) -> str:
 
 
 def _crossing_edge(ring: Ring) -> Point | None:
-    """Sweep from south to north, and return an end of an edge that crosses another edge; None if none is found."""
+    """Find a self-intersection in a ring. Return an endpoint of a crossing edge, or None if none is found.
+
+    The search sweeps from south to north.
+    """
     edges = sorted(((a, b) if a[1] <= b[1] else (b, a) for a, b in pairwise(ring)), key=lambda edge: edge[0][1])
     pairs_left = _PAIRS_PER_EDGE * len(edges)
     active: list[tuple[Point, Point]] = []

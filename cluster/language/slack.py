@@ -15,14 +15,20 @@ from cluster.language.tree import NearPoint, Tree, WithinBox
 
 SLACK = 0.5
 LOOSEST = 3
-"""A moving client's padded circle or box is re-indexed once its width differs from the real one's by this factor."""
+"""The maximum size ratio between a padded shape in the index and the client's exact circle or box.
+
+Beyond this ratio, the shape is re-indexed.
+"""
 _ROUNDING_METRES = 0.5
 """Safety margin that exceeds the combined rounding error of three distance calculations."""
 _AROUND_THE_EARTH_METRES = 2 * math.pi * geo.EARTH_RADIUS_METRES
 
 
 def with_slack(exact: Tree, *, widens: bool) -> Tree:
-    """Pad a circle or box for the index, to allow small moves: enlarge it if `widens`, else (under `not`) shrink it."""
+    """Pad a circle or box, so that its client can move a little without an index update.
+
+    The shape is enlarged if `widens` is set. Otherwise it is negated in the filter, and is shrunk.
+    """
     slack = SLACK if widens else -SLACK
     if isinstance(exact, NearPoint) and exact.metres < _AROUND_THE_EARTH_METRES:
         return replace(exact, metres=exact.metres * (1 + slack))
@@ -36,7 +42,10 @@ def with_slack(exact: Tree, *, widens: bool) -> Tree:
 
 
 def is_within_slack(exact: Tree, indexed: Tree, *, widens: bool) -> bool:
-    """Return whether the padded shape in the index still matches all that the exact shape does, and not far more."""
+    """Return whether the padded shape in the index is still usable for the client's exact shape.
+
+    It must match everything that the exact shape matches, and not far more.
+    """
     inner, outer = (exact, indexed) if widens else (indexed, exact)
     if isinstance(inner, NearPoint) and isinstance(outer, NearPoint):
         apart = geo.metres_between(
