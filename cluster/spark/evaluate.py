@@ -244,7 +244,7 @@ def _is_number(value: Scalar) -> bool:
 
 
 def _parts(predicate: Comparison | Range | Membership) -> list[tuple[str, int | float]] | None:
-    """Reduce a predicate to (operator, number) comparisons, or return None if it has no numeric operands."""
+    """Split a predicate into comparisons with numbers, as (operator, number). Return None if there are none."""
     if isinstance(predicate, Comparison):
         pairs: list[tuple[str, Scalar]] = [(predicate.operator, predicate.value)]
     elif isinstance(predicate, Range):
@@ -262,7 +262,10 @@ def _join(predicate: Comparison | Range | Membership, results: list[Truth]) -> T
 
 
 def _floats_hold(predicate: Comparison | Range | Membership, values: npt.NDArray[np.float64]) -> Truth | None:
-    """Evaluate a predicate on floats. Returns None if the result is unknown for all numbers."""
+    """Evaluate a predicate on an array of floats. Return None if the predicate has no numeric operand.
+
+    Its result is then unknown for every number.
+    """
     parts = _parts(predicate)
     return None if parts is None else _join(predicate, [_float(values, *part) for part in parts])
 

@@ -124,7 +124,10 @@ def _comparable(value: Any) -> Any:
 
 
 def expression(filters: Sequence[Filter]) -> pc.Expression | None:
-    """Combine pushed-down filters into a pyarrow expression, or None. `may_hold` handles the filters on `date`."""
+    """Combine the pushed-down filters into one pyarrow expression; None if there is nothing to apply.
+
+    Filters on `date` are left out, because `may_hold` handles them.
+    """
     found: pc.Expression | None = None
     for one in filters:
         inner: Any = one.child if isinstance(one, Not) else one
