@@ -12,7 +12,7 @@ from cluster.messages.valid import AboutValid
 
 
 class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=50, gc=False):
-    """Tells the subscribers of a shared rule that the rule has skipped some input.
+    """Notifies the subscribers of a shared rule that the rule has skipped some input.
 
     `name` identifies the rule. The other fields are those of the Skipped frame.
     """

@@ -53,7 +53,7 @@ PERMISSIONS_MAX: Final = 100_000
 CLIENT_NAME_BYTES: Final = 63
 """The length up to which an MQTT client id is never shortened.
 
-Longer ids may be shortened to make room for the user name prefix.
+Longer ids may be shortened to leave space for the user name prefix.
 """
 
 

@@ -139,15 +139,17 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     def what(self) -> str:
         """The kind of event that the subscription's rule reports.
 
-        "reading"           an ordinary reading, and always the value without a rule
-        "entered", "left"   the condition of `when` began or ended
-        "silent", "back"    readings stopped or resumed (`silent`)
-        "urgent"            a reading matched the `urgent` option
-        "report"            the values of `show`, which are in `attributes`
-        "full"              the rule lost state or precision at a limit; `attributes` has the `reason` and a `count`
-        "forgotten"         an idle key's state was deleted to free memory
-        "retired"           a device's state was deleted on request
-        "restarted"         the rule lost its state, for example with the connection
+            "reading"           an ordinary reading, and always the value without a rule
+            "entered", "left"   the condition of `when` began or ended
+            "silent", "back"    readings stopped or resumed (`silent`)
+            "urgent"            a reading matched the `urgent` option
+            "report"            the values of `show`, which are in `attributes`
+            "full"              the rule lost state or precision at a limit; see the attributes `reason` and `count`
+            "forgotten"         an idle key's state was deleted to free memory
+            "retired"           a device's state was deleted on request
+            "restarted"         the rule lost its state, for example with the connection
+
+        The manual describes each kind in docs/reference/rules.md.
         """
         return "reading" if self._rule_facts is None else self._rule_facts.what
 

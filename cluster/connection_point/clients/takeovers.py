@@ -3,7 +3,7 @@
 A device that reconnects publishes `Online`, and the will of its old connection says `Offline`. The will must come
 first. So CONNACK waits until the old connection is closed and its will is acknowledged [3.1.4-3]:
 
-1. The new connection point reports the login, and the coordinator tells the others to close their older sessions.
+1. The new connection point reports the login, and the coordinator asks the others to close their older sessions.
 2. A TakeoverBarrier follows on the same lanes. The coordinator routes it through each connection point that has a
    session of the client, and finally back to the sender. Each holds the barrier until its wills are acknowledged.
 
