@@ -17,9 +17,10 @@ from cluster.config import ClientPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
 
 WEB = ("http/1.1", "h2", "http/1.0")
-"""The ALPN protocols of browsers, in order of preference. A WebSocket needs HTTP/1.1, and Firefox offers `h2` as well.
+"""The ALPN protocols accepted from browsers, in order of preference.
 
-Without the other two, a browser that offers only those would look like a client without ALPN.
+A WebSocket needs HTTP/1.1, and Firefox offers `h2` as well. Without the other two, a browser that offers only those
+would look like a client without ALPN.
 """
 
 _ALTERNATIVE_NAMES = bytes.fromhex("551d11")

@@ -13,10 +13,15 @@ from cluster.wire.frames import Bye
 READ_BYTES = 64 << 10
 """Maximum size of one read. It holds 3,000 of the smallest frames, which take 2 ms to parse."""
 UNREAD_BYTES = 256 << 10
-"""Unsent bytes, beyond the kernel's buffer, at which a client is reported to the state machine as not keeping up."""
+"""Write buffer size at which a client is reported as a slow consumer.
+
+Bytes in the kernel's buffer do not count.
+"""
 CLIENT_BUFFER_BYTES = 8 << 20
-"""Write buffer size at which the connection is aborted. Flow control limits notifications much earlier; this limit
-stops a client that sends requests and never reads the replies.
+"""Write buffer size at which the connection is aborted.
+
+Flow control limits notifications much earlier. This limit stops a client that sends requests and never reads the
+replies.
 """
 LINGER_S = 5.0
 """How long a closing connection may take to flush its write buffer before it is aborted."""
@@ -86,7 +91,10 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
         return (tls and tls.getpeercert()) or {}
 
     def pollable_descriptor(self) -> int | None:
-        """Return the socket's file descriptor if its bytes may be read directly, without this class. Otherwise None."""
+        """Return the socket's file descriptor if it can be polled and read directly, otherwise None.
+
+        Such reads bypass this class.
+        """
         return None
 
     def connection_made(self, transport: Any) -> None:

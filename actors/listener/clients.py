@@ -22,9 +22,10 @@ from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientF
 
 CLOSED_A_TURN = 4
 CLOSED_REST_S = 0.004
-"""Closed connections are cleaned up a few at a time, with this pause in between. A new connection cleans up one.
+"""Pause between cleaning up one small batch of closed connections and the next.
 
 A network failure closes thousands of connections at once, and cleaning them all up together would starve other clients.
+In addition, each new connection triggers the cleanup of one closed connection.
 """
 
 

@@ -25,12 +25,19 @@ SILENT_US = 40_000
 """A client's small message is delayed for batching only if the client had been silent for at least this long."""
 MANY_READS = 30
 COUNTED_US = 100_000
-"""Batching starts once idle clients together send MANY_READS small messages within this time (300 per second)."""
+"""The time window in which small messages from mostly idle clients are counted.
+
+Batching starts once MANY_READS of them arrive within one window, which is 300 per second.
+"""
 READS_PER_MS = 8
-"""Maximum socket reads in a batch, per millisecond of batching delay. A larger batch takes too long to process."""
+"""Limits the size of a batch: at most this many socket reads for each millisecond of the batching delay.
+
+A larger batch takes too long to process.
+"""
 TURN_READS = 256
-"""Maximum socket reads processed per event loop iteration, so that a burst from 10,000 devices neither stalls other
-clients nor overflows a subscriber's queue.
+"""Maximum number of socket reads processed per event loop iteration.
+
+The limit keeps a burst from 10,000 devices from stalling other clients or overflowing a subscriber's queue.
 """
 TURN_BYTES = 32 << 10
 """Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
@@ -51,10 +58,16 @@ class Gathering:
         self._is_busy = self._is_due = False
         self._polled: polling.PolledSockets | None = None
         self._round_ms = 0.0
-        """How long the current batch collects reads. It is below `wait_ms` if polling finds too many reads."""
+        """How long the current batch collects reads.
+
+        It is shorter than `wait_ms` if polling finds too many reads.
+        """
 
     def take(self, read: ClientBytes) -> bool:
-        """Pass a client's bytes to the state machine now, or keep them for the next batch and return True."""
+        """Handle bytes read from a client, and return whether they were held back for the next batch.
+
+        Otherwise they are passed to the state machine immediately.
+        """
         connection, data, now_us = read
         silent_us = now_us - self._heard_us.get(connection, now_us)
         self._heard_us[connection] = now_us
@@ -77,7 +90,10 @@ class Gathering:
         return True
 
     def poll_socket(self, client: ClientSocket) -> None:
-        """Read this socket once per batch from now on, if it supports that. `take` has just kept one of its reads."""
+        """Switch a client's socket from event-driven reads to being polled once per batch, if it supports that.
+
+        Call this after `take` has held back a read from this socket.
+        """
         descriptor = client.pollable_descriptor()
         if descriptor is None or not polling.IS_AVAILABLE:
             return
@@ -94,7 +110,10 @@ class Gathering:
             self._polled.release(connection)
 
     def pass_on_ended(self) -> None:
-        """Pass on the last bytes of polled clients that have left, so that a new login cannot overtake them."""
+        """Pass the remaining bytes of disconnected clients to the state machine.
+
+        Their sockets are only polled, so a new login could otherwise be processed before those bytes.
+        """
         for connection in self._polled.read_ended() if self._polled else ():
             self._pass_on(connection)
 

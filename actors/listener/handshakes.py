@@ -20,9 +20,10 @@ from actors.background import give_way
 from actors.listener.certificate_files import CertificateFiles
 
 HELLO_S, ANSWER_S = 5.0, 30.0
-"""Timeouts for a client's first handshake message and for each later one, excluding time queued on this side.
+"""Timeouts for a client's first TLS handshake message, and for each later one.
 
-The second is long because one busy program may run many clients, and aborting wastes the work already done.
+Time spent in the broker's own queue does not count. The second timeout is long because one busy program may run many
+clients, and aborting wastes the work already done.
 """
 MQTT_HELLO_S = 60.0
 """The timeout for the first handshake message of an MQTT client, whose modem may be slow to send it."""

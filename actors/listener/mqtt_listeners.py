@@ -12,7 +12,10 @@ from cluster.config import Config, MqttListener
 
 
 class ListenerSocket(MqttSocket):
-    """An MQTT connection that carries its listener's name, and follows the listener's `client_certificates`."""
+    """An MQTT connection on one of the additional ports in `mqtt.listeners`.
+
+    It records the listener's name, and applies its `client_certificates` setting.
+    """
 
     def __init__(self, owner: SocketOwner, rules: WebRules, settings: MqttListener) -> None:
         super().__init__(owner, rules)
@@ -21,7 +24,7 @@ class ListenerSocket(MqttSocket):
 
     @property
     def certificate_name(self) -> str:
-        """The name under which the client's certificate may log in, or "" if the certificate is not a login."""
+        """The login name from the client's certificate, or "" if this listener does not use certificates for login."""
         if self._certificates == "optional":
             return super().certificate_name
         return self.common_name if self._certificates == "identity" else ""

@@ -65,13 +65,16 @@ class PolledSockets:
             client.resume()
 
     def closed(self, number: int) -> None:
-        """Read the last bytes of a lost connection. The event loop closes the descriptor only afterwards."""
+        """Read any remaining bytes of a lost connection, and stop polling its socket.
+
+        The descriptor is still valid, because the event loop closes it only afterwards.
+        """
         if number in self._sockets:
             self._read([(self._sockets[number][0], 0)])
             self.release(number)
 
     def watch(self, is_watched: bool) -> None:
-        """Set whether a readable socket wakes the event loop, and is then read at once."""
+        """Enable or disable reading the polled sockets as soon as data arrives."""
         if is_watched and not self._is_watched:
             self._loop.add_reader(self._epoll.fileno(), self.poll)
         elif self._is_watched and not is_watched:

@@ -21,7 +21,10 @@ from cluster.loopback import is_loopback
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 FIRST_BYTES = 64 << 10
-"""Maximum message size until the broker's first reply. A message is buffered until it is complete."""
+"""Maximum size of a WebSocket message from a client that the broker has not replied to yet.
+
+A message is buffered until it is complete.
+"""
 
 log = logging.getLogger("kittiwake.websocket")
 log.setLevel(logging.CRITICAL)  # the library logs every connection, and a traceback for each failed one

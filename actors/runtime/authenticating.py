@@ -116,7 +116,10 @@ async def ask_directory(hook: Hook, request: LoginRequest) -> DirectoryAnswer:
 
 @lru_cache(maxsize=4)
 def _context(ca: str | None) -> ssl.SSLContext:
-    """Return the TLS context for the user directory. An empty `ca` raises ValueError rather than use system CAs."""
+    """Return the TLS context for connecting to the external user directory.
+
+    If `ca` is None, the system's CAs are trusted. If it holds no certificate, ValueError is raised.
+    """
     if ca is None:
         return ssl.create_default_context()
     if not (certificates := certificates_in(ca)):

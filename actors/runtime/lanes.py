@@ -41,7 +41,7 @@ log = logging.getLogger("kittiwake")
 
 
 class LaneOwner(Protocol):
-    """The I/O driver (shell) to which `Lanes` passes its events."""
+    """The interface through which `Lanes` delivers events to the state machine. `Shell` implements it."""
 
     is_stopped: bool
 
@@ -88,7 +88,10 @@ class Lanes:
         self._owners: dict[LaneProtocol, PeerLink] = {}
         self._dirty: dict[Peer, PeerLink] = {}
         self._gone: dict[Peer, int] = {}
-        """For each peer, the restart count at which it was declared gone. Only a later restart may connect."""
+        """The restart number that each peer had when it was declared gone.
+
+        The peer may connect again only with a higher one.
+        """
         self._flushing = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
@@ -122,7 +125,10 @@ class Lanes:
         self._dirty.update(self.links)
 
     def backlogs(self) -> list[Backlog]:
-        """Return, for each peer, the lowest backlog of sent but unacknowledged messages since the previous call."""
+        """Return each peer's backlog of unacknowledged messages.
+
+        The value is the minimum since the previous call.
+        """
         return [(*peer, *link.lane.take_backlog()) for peer, link in self.links.items() if peer.layer != OPERATOR]
 
     def send(self, peer: Peer, body: bytes) -> None:
@@ -160,7 +166,10 @@ class Lanes:
                     link.protocol.write(pieces)
 
     def connect(self, member: Member) -> None:
-        """Start connecting to a peer process, unless already linked. Drop any link from before its restart."""
+        """Start connecting to a peer process, unless there is already a link to it.
+
+        If the peer has restarted, the old link is dropped first.
+        """
         identity = Identity(member.layer, member.slot, member.incarnation)
         link = self.links.get(member.peer)
         if link is not None and link.identity == identity:
@@ -269,7 +278,10 @@ class Lanes:
             self.see_flushed()
 
     def end_turn(self) -> None:
-        """Renew the time budget for received messages. The shell calls this with each end-of-input event (Drained)."""
+        """Reset the time budget for processing messages from peers.
+
+        The shell calls this with each Drained event.
+        """
         self._turn_ends_ns = None
 
     def _wait(self, protocol: LaneProtocol, bodies: list[bytes]) -> None:
@@ -282,7 +294,10 @@ class Lanes:
             self._loop.call_soon(self._continue)
 
     def _continue(self) -> None:
-        """Process the frames postponed by the last loop iteration, and resume reading the sockets that caught up."""
+        """Process the received frames that were postponed for lack of time.
+
+        A socket is read again once all of its postponed frames are processed.
+        """
         self._is_continuing = False
         self.end_turn()
         while self._waiting:
@@ -310,7 +325,10 @@ class Lanes:
             link.dialling = self._run(self._dial_later(link))
 
     def _redial_unconnected(self, reason: str) -> None:
-        """Retry every peer that is not connected. Called after a failed handshake, which does not identify its peer."""
+        """Schedule a new connection attempt to every peer that is not connected.
+
+        This is called after a failed handshake, because it is unknown which peer that handshake was with.
+        """
         for link in self.links.values():
             if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):
                 log.info("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)

@@ -1,4 +1,4 @@
-"""Interfaces to which a state machine's I/O driver (shell) delegates process control, file writes and logins."""
+"""Interfaces for the side effects that state machines request: process control, file writes and login checks."""
 
 from __future__ import annotations
 

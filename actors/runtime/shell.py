@@ -76,20 +76,30 @@ from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
-"""If the last timer tick is older than this, the next client event triggers a tick without waiting for the timer."""
+"""The time after which a timer tick counts as overdue.
+
+The next client event then triggers the tick, without waiting for the timer.
+"""
 IDLE_NS = 200_000
-"""A process counts as idle if input arrives at least this long after its last end-of-input event (Drained)."""
+"""Minimum gap between finishing one batch of input and receiving the next for the process to count as idle."""
 BRIEF_NS = 1_000_000
-"""Input that takes longer than this to handle counts against the turn's time budget, even in an idle process."""
+"""Maximum processing time for which a batch of input counts as brief.
+
+Longer input counts against the time budget of the event loop iteration, even in an idle process.
+"""
 ACK_EVERY_MS = 200
 ACKS_PER_REPORT = 5
-"""A busy lane is acknowledged every ACK_EVERY_MS, but at least ACKS_PER_REPORT times per metric report, because each
-acknowledgement provides one sample of the lane's backlog.
+"""Minimum number of acknowledgements that a busy peer link sends per metrics interval.
+
+Each one provides a sample of the link's backlog. Otherwise the link acknowledges every ACK_EVERY_MS.
 """
 STALL_NS = 1_000_000_000
-"""A longer time between two events, ticks included, means that the process was suspended, swapped out or blocked."""
+"""A gap between two events that is longer than this counts as a stall of the process.
+
+Timer ticks are events too, so the process must have been suspended, swapped out or blocked.
+"""
 YIELD_NS_MOST = 10_000_000
-"""Background work pauses longer between its steps when the CPU is contended, by at most this much."""
+"""Maximum extra pause between two steps of background work when the CPU is contended."""
 
 DRAINED = Drained()
 RESTING = Drained(rested=False)
@@ -195,7 +205,10 @@ class Shell:
             self._loop.call_soon_threadsafe(self._fail, error)
 
     def perform(self, instructions: Iterable[Instruction]) -> None:
-        """Execute state machine instructions that no event triggered, such as at startup, and flush the output."""
+        """Execute instructions from the state machine, and flush the output.
+
+        This is for instructions that no event triggered, such as those at startup.
+        """
         self._execute(instructions)
         self._flush()
 
@@ -228,7 +241,7 @@ class Shell:
     # Events and instructions -------------------------------------------------------------------------------------
 
     def dispatch(self, event: Event) -> None:
-        """Handle one event, and schedule the end-of-input event (Drained)."""
+        """Pass one event to the state machine, and schedule the Drained event that marks the end of the input."""
         self.handle(event, perf_counter_ns())
         self._drain_soon()
 
@@ -259,10 +272,11 @@ class Shell:
             self.measures.took(event, time.time_ns() // 1000, perf_counter_ns() - began_ns, decoding_ns)
 
     def input_ended(self, began_ns: int) -> None:
-        """Arrange for the end-of-input event (Drained), after handling events that arrived together at `began_ns`.
+        """Tell the state machine that a batch of input has ended, by sending it a Drained event now or soon.
 
-        An idle process is unlikely to have more input, so after brief work it dispatches Drained at once, which saves a
-        callback. Do not call this method while instructions are being executed.
+        `began_ns` is when the batch arrived. An idle process is unlikely to have more input, so after brief work it
+        dispatches Drained at once, which saves a callback. Do not call this method while instructions are being
+        executed.
         """
         if self._drain_due or began_ns - self._drain_ended_ns < IDLE_NS or perf_counter_ns() - began_ns > BRIEF_NS:
             self._drain_soon()
@@ -310,9 +324,10 @@ class Shell:
             self.measures.worked(self._drain_ended_ns - began_ns)
 
     def _rest(self) -> None:
-        """Pause background work for as long as its last step took, plus the recent time spent waiting for a core.
+        """Pause background work between two of its steps, to leave CPU time for messages.
 
-        Background work thus runs at half speed on an idle host, and yields to the data path on a busy one.
+        The pause is as long as the last step took, plus the recent time spent waiting for a core. Background work thus
+        runs at half speed on an idle host, and yields to the data path on a busy one.
         """
         self._resting = True
         before_ns, self._waited_ns = self._waited_ns, waited_for_core_ns()

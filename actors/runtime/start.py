@@ -250,7 +250,10 @@ def _named_host(bound: str, lane_host: str) -> str:
 
 
 def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
-    """Return the address to bind for clients. `known` is this process's `host:port` before a restart, or ""."""
+    """Return the host and port on which a connection point listens for clients.
+
+    `known` holds the addresses used before a restart, so that the port is kept. It is "" at the first start.
+    """
     configured = config.client_port
     if known:
         host, _, port = known.partition(" ")[0].rpartition(":")
@@ -267,7 +270,10 @@ class MqttPort(NamedTuple):
 
 
 def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
-    """Return the address to bind for MQTT, or None for no MQTT. `known` holds the addresses used before a restart."""
+    """Return the address on which a connection point listens for MQTT clients, or None if it has no main MQTT port.
+
+    `known` holds the addresses used before a restart.
+    """
     settings, configured = config.mqtt, config.client_port
     if not settings.enabled or (settings.port is None and settings.listeners):
         return None
@@ -285,7 +291,10 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
 
 
 def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
-    """Attach this process's file writer, if its layer has one, and return the event that restores its saved state."""
+    """Open this process's session store or output log, if it has one.
+
+    Returns the event that restores the saved state to the state machine.
+    """
     if peer.layer == CONNECTION_POINT:
         return _open_sessions(shell, peer.slot, config)
     if peer.layer == EXIT_POINT and config.output.path is not None:
@@ -314,9 +323,10 @@ def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
 
 
 def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:
-    """Attach an exit point's writer of matched publications, and return each publisher's last written sequence number.
+    """Open an exit point's log of matched publications for writing.
 
-    Raises OutputError or OSError if the output cannot be opened.
+    Returns the last sequence number written for each publisher. Raises OutputError or OSError if the output cannot be
+    opened.
     """
     from actors.storage.output_writer import OutputWriter  # needs pyarrow
     from cluster.output.manifest import Claim

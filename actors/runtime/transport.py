@@ -42,12 +42,15 @@ class Identity(NamedTuple):
 
     @property
     def peer(self) -> Peer:
-        """The process's layer and its number in that layer (slot), without the restart number (incarnation)."""
+        """The part of the identity that stays the same across restarts: the layer and the slot number."""
         return Peer(self.layer, self.slot)
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True):
-    """The first handshake message: who dials whom. A target restart number (incarnation) of 0 matches any."""
+    """The first handshake message, which identifies the connecting process and the process that it wants to reach.
+
+    A `target_incarnation` of 0 accepts the target however often it has restarted.
+    """
 
     layer: str
     slot: int
@@ -67,7 +70,10 @@ class Challenge(msgspec.Struct, array_like=True, frozen=True):
 
 
 class CallerProof(msgspec.Struct, array_like=True, frozen=True):
-    """The third handshake message: the dialler's proof of the cluster secret, and its last received sequence number."""
+    """The third handshake message, in which the connecting process proves that it knows the cluster secret.
+
+    `received` is the sequence number of the last message that it has received.
+    """
 
     proof: bytes
     received: int
