@@ -1,4 +1,4 @@
-"""Tells whether a subscriber has explicitly asked for the results of a named rule (condition).
+"""Determines whether a subscriber has explicitly asked for the results of a named rule (condition).
 
 A filter can also match such a result by accident, through the result's other attributes.
 """

@@ -140,7 +140,7 @@ def overflow(what: str, limit: int) -> RefusedError:
 
 
 def full(at_us: int, loss: str, setting: str, **more: Scalar) -> RuleResult:
-    """Build a "full" result, which tells the subscriber that the rule lost data because it reached a limit.
+    """Build a "full" result, which notifies the subscriber that the rule lost data because it reached a limit.
 
     Args:
         setting: The name of the limit.

@@ -72,7 +72,7 @@ class Exchanges:
         self._earlier: dict[int, dict[int, int]] = {}
         """The packet identifiers that earlier connections used for each notification, by queue position.
 
-        A notification can be sent as several PUBLISH packets. The inner key tells these copies apart.
+        A notification can be sent as several PUBLISH packets. The inner key distinguishes these copies.
         """
         self._waiting: deque[tuple[PublishPacket, int, _OpenNotification, int]] = deque()
         """PUBLISH packets that are held back because the client's Receive Maximum is reached.

@@ -73,7 +73,7 @@ class _PacketForm(msgspec.Struct, frozen=True, eq=False, gc=False):
     echo: bytes = b""
     properties: bytes = b""
     copy: int = 0
-    """Tells this subscription's PUBLISH apart from other copies of the same notification.
+    """Distinguishes this subscription's PUBLISH from other copies of the same notification.
 
     It is the checksum of `MqttSubscription.copy_name`.
     """

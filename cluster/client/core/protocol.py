@@ -144,7 +144,7 @@ class ClientProtocol:
         self._sent_set_aside = False
         """Whether the client has ever asked the broker to pause unread subscriptions (a SetAside request)."""
         self._read_since = False
-        """Whether the broker must be told that a paused stream is being read again."""
+        """Whether the broker must be notified that a paused stream is being read again."""
         self.positions_changed: Callable[[], None] = lambda: None
         """Called when the application acknowledges or refuses a notification."""
         self.former: FormerSession | None = None

@@ -180,7 +180,7 @@ class Publishing:
         return False
 
     def withdraw(self, offer: Offer) -> list[Offer]:
-        """Cancel a publish call that is still waiting for room in the publish window.
+        """Cancel a publish call that is still waiting for space in the publish window.
 
         A call that already has sequence numbers is not cancelled. Returns the other waiting calls that now fit.
         """

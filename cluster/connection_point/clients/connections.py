@@ -152,7 +152,7 @@ class Connections:
             connection.endpoint.set_paused(False)
 
     def refuse(self, connection: Connection, bye: Bye, *, is_logged: bool = False) -> None:
-        """Disconnect a client, and tell it the reason in a Bye frame.
+        """Disconnect a client, and send it the reason in a Bye frame.
 
         Its pending acknowledgements and reports of dropped notifications are sent first.
 

@@ -1,4 +1,4 @@
-"""Tells the exit points which client id belongs to each session number.
+"""Sends the exit points the client id of each session number.
 
 The exit points need the ids for the matched output, their on-disk log of matches. An id is sent when the client opens
 its first subscription, before any publication can match. All ids are sent again when the lane to an exit point comes

@@ -42,7 +42,7 @@ class RunTokens:
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
     def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:
-        """Withhold these acknowledgements until the session's queue has room for their notifications.
+        """Withhold these acknowledgements until the session's queue has space for their notifications.
 
         `position` is the queue position of those notifications.
         """

@@ -283,7 +283,7 @@ class DurableSession(SessionQueue):
         return False
 
     def admits(self, position: Position) -> bool:
-        """Return whether the queue has room for everything up to `position`, so that the publisher need not wait.
+        """Return whether the queue has space for everything up to `position`, so that the publisher need not wait.
 
         This is the case if each of those notifications has left the queue or is within the queue's limit.
 

@@ -65,7 +65,7 @@ class ArrivingSession:
     batch: int = 0
     """The journal batch that persists the session."""
     held: bool = False
-    """Whether the sending connection point has been told that the session's subscriptions are active here."""
+    """Whether the sending connection point knows that the session's subscriptions are active here."""
     frozen: bool = False
     """Whether the source connection point has stopped queueing notifications, so the migration must complete."""
     is_refused: bool = False
@@ -261,7 +261,7 @@ class SessionReceiver:
         return self._client_departure.takes_none and not (arrival.frozen or arrival.finishing)
 
     def _repeat_held(self, slot: int) -> None:
-        """Tell a restarted connection point again which of its sessions are ready to be received here.
+        """Resend to a restarted connection point the list of its sessions that are ready to be received here.
 
         It then continues or cancels each of those migrations.
         """

@@ -392,7 +392,7 @@ def _permits(session: Session) -> Permits | None:
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
-    """Record why a publication could not be retained, so that its client can be told.
+    """Record why a publication could not be retained, so that its client can be notified.
 
     Does nothing if the client has restarted since it published.
     """

@@ -60,9 +60,9 @@ class SessionQueue(ABC):
 
     @abstractmethod
     def admits(self, position: Position) -> bool:
-        """Return whether the queue has room for all notifications up to `position`.
+        """Return whether the queue has space for all notifications up to `position`.
 
-        Notifications that have already left the queue need no room.
+        Notifications that have already left the queue need no space.
         """
 
     @abstractmethod

@@ -226,9 +226,9 @@ class Outbox(SessionQueue):
         return self._pushed
 
     def admits(self, position: Position) -> bool:
-        """Return whether the queue has room for all notifications up to `position`.
+        """Return whether the queue has space for all notifications up to `position`.
 
-        Notifications that have already left the queue need no room. Notifications to which no policy was applied yet
+        Notifications that have already left the queue need no space. Notifications not yet subjected to a policy
         count in full. An admitted position stays admitted.
         """
         if self._fits():

@@ -1,4 +1,4 @@
-"""A reading that a rule skips is counted, reported to whoever runs the rule, and explained."""
+"""A reading that a rule skips is counted, reported to the rule's owner, and explained."""
 
 import asyncio
 import json
