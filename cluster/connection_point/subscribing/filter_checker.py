@@ -7,6 +7,8 @@ the verdict reveals something about all publications.
 
 from __future__ import annotations
 
+import contextlib
+
 import msgspec
 
 from cluster.conditions.definition import shared_name
@@ -15,6 +17,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
+from cluster.errors import FilterError
 from cluster.folding.needs import fit_with_rule
 from cluster.folding.query import Query
 from cluster.folding.subscription import read_subscription
@@ -72,8 +75,9 @@ class FilterChecker:
             return CHECK_US
         rule, merges = session.folds[frame.number].query if frame.number in session.folds else None, Work.merges
         if shared_name(form):  # that form selects the rule's results, so check the filter in the subscription's text
-            filter, rule = read_subscription(session.spelling(frame.number), WIDEST_LIMITS)
-            form = encode_normal(read_filter(filter, WIDEST_LIMITS).normal_form)
+            with contextlib.suppress(FilterError):  # a client's own filter with `$names` can have the same form
+                filter, rule = read_subscription(session.spelling(frame.number), WIDEST_LIMITS)
+                form = encode_normal(read_filter(filter, WIDEST_LIMITS).normal_form)
         self._waiting.append((session, session.connection, frame.request, form, rule))
         if self._seen_ms is not None and self._clock.now_ms - self._seen_ms <= FRESH_MS:
             self._answer()

@@ -7,6 +7,7 @@ import pytest
 from cluster.config import Config, FoldingSettings, ValidSettings
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
+from cluster.wire.results import SHARED_ATTRIBUTE
 from tests.unit.conditions.helpers import COUNT, gauge, rest, states_are, take, valid
 from tests.unit.conversation import conversation
 
@@ -88,3 +89,13 @@ async def test_why_judges_a_reading_by_the_filter_before_a_shared_rule():
     async with LocalCluster() as cluster, cluster.connect("wall") as client:
         counts = await client.subscribe(f"{COUNT} shared")
         assert (await cluster.admin.why({"x": 1}, client_id="wall", number=counts.id))["matches"]
+
+
+@conversation
+async def test_fit_survives_a_context_filter_that_looks_like_a_shared_rule():
+    async with LocalCluster() as cluster, cluster.connect("wall") as client:
+        await client.set_context(x="a")
+        subscription = await client.subscribe(f"`{SHARED_ATTRIBUTE}` == $x")
+        await client.fit(subscription.id)
+        await client.publish({"x": 1})
+        assert client.reconnections == 0
