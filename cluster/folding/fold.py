@@ -108,6 +108,8 @@ class Fold:
         """
         self._skew_us = self._former_skew_us = 0
         """Wall-clock time minus rule time, now and before the latest step of the wall clock."""
+        self._stall_us: int | None = None
+        """The rule time at which the process stalled, or None if the latest step was not a stall."""
         self._context = context
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
@@ -189,7 +191,10 @@ class Fold:
 
     def _take_by_arrival(self, key: Key, arrival: Arrival, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
         own_us = arrival.time_us - self._skew_us
-        if self._former_skew_us != self._skew_us:
+        if self._stall_us is not None:
+            # Readings that were accepted during the stall get the time of its start, which keeps them in order.
+            own_us = min(arrival.time_us - self._former_skew_us, max(own_us, self._stall_us))
+        elif self._former_skew_us != self._skew_us:
             # The reading may have been accepted before the step, or on a machine whose clock was not set.
             former_us = arrival.time_us - self._former_skew_us
             own_us = former_us if abs(now_us - former_us) < abs(now_us - own_us) else own_us
@@ -282,8 +287,13 @@ class Fold:
             if self._rule.postpone(row, length_us):
                 self.table.rewrite(key)
 
-    def step(self, by_us: int) -> None:
-        """Compensate for a wall clock that was set forward by `by_us`, or back if that is negative."""
+    def step(self, by_us: int, stalled_us: int | None = None) -> None:
+        """Compensate for a wall clock that was set forward by `by_us`, or back if that is negative.
+
+        Args:
+            stalled_us: If the step is a stall of this process, the wall-clock time at which the stall began.
+        """
+        self._stall_us = None if stalled_us is None else stalled_us - self._skew_us
         self._former_skew_us = self._skew_us
         period = self.query.within if self.query.rule == "at_most" else self.query.every
         if self._event_time is not None or period is None or isinstance(period, Readings):

@@ -500,14 +500,14 @@ class Folds:
         self._stopped_until_us = max(
             self._stopped_until_us, self._clock.time_us + length_us + min(self._grace_us, length_us // 2)
         )
-        self._step_all(length_us)
+        self._step_all(length_us, self._clock.time_us)
 
-    def _step_all(self, step_us: int) -> None:
+    def _step_all(self, step_us: int, stalled_us: int | None = None) -> None:
         if self.away_since_us:
             return  # the step counts as part of the outage
         for folded in self._running():
             assert folded.fold is not None, "it is running"
-            folded.fold.step(step_us)
+            folded.fold.step(step_us, stalled_us)
             self.store.changed(folded)
             self.schedule(folded)
 

@@ -233,6 +233,13 @@ CASES = (
         )
     ),
     Case(
+        "a short stall does not shift later readings",
+        "silent 15s per k",
+        [*every(2, 0, 10), Stall(11, 1.5), *every(2, 14, 20)],
+        "silent 35",
+        end_s=45,
+    ),
+    Case(
         "results carry the time of the clock as set",
         "silent 1m per k",
         [*every(30, 0, 120), ClockStep(100, 3600)],
