@@ -17,7 +17,7 @@ _BROKER = "cryptography ray numpy llvmlite msgpack sortedcontainers yaml uvloop 
 EXTRA_OF = {
     **dict.fromkeys(_BROKER.split(), "broker"),
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
-    **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google"), "broker"),
+    **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata"), "broker"),
     "aiohttp": "web",
 }
 _SHOWN = 100  # characters of a filter shown around an error
