@@ -15,6 +15,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 from actors.launch import prepare_environment
 from bench.common import environment
+from bench.common.servers import PostgresServer, s3_server
 
 pytest_plugins = ["tests.selection"]
 
@@ -38,6 +39,27 @@ SERIAL = ("tests/live/", "tests/spark/")
 """Folders whose tests start Ray or Spark. Each test can occupy every core, so one process runs them all, in order."""
 SHARED_CLUSTERS = {"large", "small"}
 """Fixtures of `tests/live` whose clusters run until the session ends."""
+
+
+@pytest.fixture(scope="session")
+def postgres_server():
+    with PostgresServer(fsync="off") as server:
+        yield server
+
+
+@pytest.fixture
+def store_url(postgres_server):
+    """The URL of an empty PostgreSQL database."""
+    return postgres_server.new_database()
+
+
+@pytest.fixture(scope="session")
+def s3():
+    """An S3-compatible server with one bucket. Its credentials are in the environment."""
+    with s3_server() as server, pytest.MonkeyPatch.context() as patch:
+        for name, value in server.environment.items():
+            patch.setenv(name, value)
+        yield server
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

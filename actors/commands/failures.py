@@ -19,6 +19,7 @@ EXTRA_OF = {
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
     **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata"), "broker"),
     "aiohttp": "web",
+    "psycopg": "postgres",
 }
 _SHOWN = 100  # characters of a filter shown around an error
 

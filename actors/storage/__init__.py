@@ -1,6 +1,7 @@
-"""Files and databases in the data directory.
+"""The cluster's persistent state: files in the data directory, or tables in PostgreSQL.
 
 database       opens SQLite files, and runs transactions
+postgres       connects to PostgreSQL, and fences its writers
 store          the coordinator's state and its history of operations
 session_store  a connection point's durable sessions, valid publications and dead letters
 output_writer  an exit point's matched output

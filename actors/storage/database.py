@@ -17,9 +17,17 @@ NETWORK = {"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre"}
 
 
 class StoreError(KittiwakeError):
-    """A data file is unreadable, unwritable or corrupt. The message names the file."""
+    """Stored data is unreadable, unwritable or corrupt. The message names the file or the database."""
 
     code = "store"
+
+
+class StoreUnavailable(StoreError):
+    """The store is unreachable, full or read-only. The caller waits and then repeats the call."""
+
+
+class Fenced(StoreError):
+    """Another process has taken over what this process was writing, so this process must exit."""
 
 
 def open_database(path: Path, file_format: int, script: str, *, timeout_s: float) -> sqlite3.Connection:

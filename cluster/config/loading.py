@@ -109,7 +109,8 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
         config, autoscaler=from_folder(config.autoscaler), users=from_folder(config.users), client_port=port, web=web
     )
     lanes = msgspec.structs.replace(config.lanes, tls=tls_from_folder(config.lanes.tls))
-    config = msgspec.structs.replace(config, lanes=lanes)
+    store = msgspec.structs.replace(config.store, password_file=from_folder(config.store.password_file))
+    config = msgspec.structs.replace(config, lanes=lanes, store=store)
     listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]
     config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, listeners=listeners))
     if devices := config.mqtt.devices:

@@ -290,6 +290,19 @@ class LaneSettings(Settings, frozen=True):
         return range(int(found[1]), int(found[2]) + 1) if found and int(found[2]) <= 65535 else range(0)
 
 
+class StoreSettings(Settings, frozen=True):
+    """The database that holds the cluster's state, so that the state survives the loss of a machine.
+
+    url: A PostgreSQL URL, such as `postgresql://kittiwake@db1,db2/kittiwake?sslmode=verify-full`. Of several hosts, the
+    primary is used. null keeps the state in SQLite files in the data directory.
+    password_file: A file that contains the database password. The path is relative to the configuration file, and the
+    file must exist on every machine.
+    """
+
+    url: Annotated[str, Meta(pattern="^postgres(ql)?://")] | None = None
+    password_file: str | None = None
+
+
 class ClientLimits(Settings, frozen=True):
     """Limits on what clients may send.
 
@@ -676,6 +689,7 @@ class Config(Settings, frozen=True):
     web: WebSettings = WebSettings()
     conditions: dict[str, str | ChainedCondition] = {}
     lanes: LaneSettings = LaneSettings()
+    store: StoreSettings = StoreSettings()
 
     @property
     def mqtt_listeners(self) -> dict[str, MqttListener]:

@@ -226,7 +226,7 @@ TOPICS = {
         Topic("output", "Matched output", "kittiwake output"),
     ),
     "reference/configuration.md": (
-        Topic("cluster", "Cluster settings", "Top level|layers|ray|lanes.*|flow|timing|transitions|metrics"),
+        Topic("cluster", "Cluster settings", "Top level|layers|ray|store|lanes.*|flow|timing|transitions|metrics"),
         Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
         Topic("storage", "Storage settings", "durable|valid|output"),
         Topic("web", "Web settings", "web"),

@@ -1,0 +1,252 @@
+"""Connects to the PostgreSQL database named by `store.url`, and fences the processes that write to it.
+
+Each cluster has its own schema. All calls block, so callers run them in a thread.
+
+A call that raises StoreUnavailable may or may not have been committed. `Ownership.write` is safe to repeat, because
+each transaction records its batch number. Statements passed directly to `Postgres.run` must be idempotent.
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict
+
+from actors.storage.database import Fenced, StoreError, StoreUnavailable
+from cluster.config import Config
+from cluster.errors import newer_format
+
+Statement = tuple[str, Sequence[Any]]
+"""SQL with `%s` placeholders, and its parameters."""
+
+FORMAT = 1
+"""The version of the schema. Raise it with any change to a table or to the encoding of its values."""
+
+_CONNECTION_DEFAULTS = {
+    "target_session_attrs": "read-write",  # of several hosts, use the primary
+    "connect_timeout": 2,
+    "tcp_user_timeout": 2000,
+    "keepalives_idle": 1,
+    "keepalives_interval": 1,
+    "keepalives_count": 2,
+}
+"""libpq parameters that detect a silent server within seconds. The URL can override them."""
+
+# The server must also notice a silent client, whose open transaction would otherwise keep its locks for hours.
+_SESSION = """
+SET tcp_user_timeout = 2000;
+SET tcp_keepalives_idle = 1; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 2;
+SET search_path = "{schema}";
+"""
+
+_FENCED, _REPEATED, _BEHIND = "KW001", "KW002", "KW003"
+_BASE = f"""
+CREATE TABLE IF NOT EXISTS format (id boolean PRIMARY KEY DEFAULT true CHECK (id), version integer NOT NULL);
+CREATE TABLE IF NOT EXISTS documents (name text PRIMARY KEY, content bytea NOT NULL);
+CREATE TABLE IF NOT EXISTS owners (
+    resource text PRIMARY KEY, rank bigint NOT NULL, holder text NOT NULL, batch bigint NOT NULL
+) WITH (fillfactor = 10);
+CREATE OR REPLACE FUNCTION begin_batch(the_resource text, the_holder text, the_batch bigint) RETURNS void AS $$
+DECLARE
+    last_batch bigint;
+BEGIN
+    SELECT batch INTO last_batch FROM owners WHERE resource = the_resource AND holder = the_holder FOR UPDATE;
+    IF NOT FOUND THEN
+        RAISE 'another process has taken over %', the_resource USING ERRCODE = '{_FENCED}';
+    ELSIF last_batch >= the_batch THEN
+        RAISE 'the batch is already committed' USING ERRCODE = '{_REPEATED}';
+    ELSIF last_batch < the_batch - 1 THEN
+        RAISE 'the database has lost % committed transactions of %; use synchronous replication',
+            the_batch - 1 - last_batch, the_resource USING ERRCODE = '{_BEHIND}';
+    END IF;
+    UPDATE owners SET batch = the_batch WHERE resource = the_resource;
+END $$ LANGUAGE plpgsql;
+INSERT INTO format (version) VALUES ({FORMAT}) ON CONFLICT (id) DO UPDATE SET version = {FORMAT};
+"""
+
+_TRANSIENT = ("08", "40", "53", "55P03", "57", "58030", "25006")
+"""SQLSTATE prefixes of errors that can pass: connection, rollback, resources, locks, shutdown, I/O and read-only."""
+
+
+class _Repeated(StoreError):
+    """An earlier attempt to write the batch was committed."""
+
+
+class Postgres:
+    """A connection to the cluster's schema that opens on first use and reopens after a failure.
+
+    Threads may share an instance; their calls run one at a time. Raises StoreError if the URL is invalid.
+    """
+
+    def __init__(self, config: Config) -> None:
+        assert config.store.url is not None
+        try:
+            given = conninfo_to_dict(config.store.url)
+        except psycopg.Error:
+            # libpq's message quotes the URL, which may contain a password.
+            raise StoreError("store.url is not a valid PostgreSQL URL") from None
+        self._parameters: dict[str, Any] = _CONNECTION_DEFAULTS | {"application_name": "kittiwake"} | given
+        self._password_file = config.store.password_file
+        self._connection: psycopg.Connection[Any] | None = None
+        self._lock = threading.Lock()
+        self.schema = f"kittiwake_{config.name}"
+        self.name = f"PostgreSQL at {given.get('host', 'localhost')}, database {given.get('dbname', '(default)')}"
+        """Names the store in messages, without credentials."""
+
+    def create(self, ddl: str = "") -> None:
+        """Create the schema if it is missing, and run `ddl`, which must use IF NOT EXISTS.
+
+        Raises:
+            StoreUnavailable: Repeat the call later.
+            StoreError: A newer version has written the schema, or the user may not create tables.
+        """
+        is_current = False
+        if self.run(("SELECT to_regclass('format')", ()))[0][0] is not None:
+            ((version,),) = self.run(("SELECT version FROM format", ()))
+            if version > FORMAT:
+                raise StoreError(f"{self.name}: {newer_format(version, FORMAT)}")
+            is_current = version == FORMAT
+        script = ddl if is_current else f'CREATE SCHEMA IF NOT EXISTS "{self.schema}"; {_BASE} {ddl}'
+        if script:
+            # IF NOT EXISTS fails in concurrent transactions, so they take turns. The lock ends with the transaction.
+            self.run((f"SELECT pg_advisory_xact_lock(hashtext('{self.schema}')); {script}", ()))
+
+    def run(self, *statements: Statement) -> list[tuple[Any, ...]]:
+        """Run the statements in one transaction and one round trip, and return the rows of the last statement.
+
+        Raises:
+            StoreUnavailable: The server is unreachable, full or read-only, or refuses the login.
+            StoreError: The server rejected a statement.
+        """
+        with self._lock:
+            try:
+                connection = self._connection = self._connection or self._connect()
+                if len(statements) == 1:
+                    cursor = connection.execute(statements[0][0], statements[0][1] or None)
+                else:
+                    with connection.pipeline():  # in autocommit mode, a pipeline is one transaction
+                        for sql, parameters in statements:
+                            cursor = connection.execute(sql, parameters or None)
+                return [] if cursor.description is None else cursor.fetchall()
+            except psycopg.Error as error:
+                failure = self._translate(error)
+                if isinstance(failure, StoreUnavailable):
+                    self._disconnect()  # the primary may have changed
+                raise failure from error
+
+    def close(self) -> None:
+        with self._lock:
+            self._disconnect()
+
+    def _connect(self) -> psycopg.Connection[Any]:
+        parameters = dict(self._parameters)
+        if self._password_file is not None:
+            try:
+                parameters["password"] = Path(self._password_file).read_text(encoding="utf-8-sig").strip("\r\n")
+            except (OSError, UnicodeError) as error:
+                raise StoreUnavailable(f"store.password_file: {error}") from error
+        connection = psycopg.connect(autocommit=True, **parameters)
+        try:
+            connection.execute(_SESSION.format(schema=self.schema))
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def _translate(self, error: psycopg.Error) -> StoreError:
+        code = error.sqlstate
+        message = f"{self.name}: {error.diag.message_primary or ' '.join(str(error).split())}"
+        if code == _FENCED:
+            return Fenced(message)
+        if code == _REPEATED:
+            return _Repeated(message)
+        is_transient = isinstance(error, psycopg.OperationalError) if code is None else code.startswith(_TRANSIENT)
+        return StoreUnavailable(message) if is_transient else StoreError(message)
+
+
+class Ownership:
+    """The exclusive right to write one resource, such as the sessions of a slot.
+
+    Args:
+        rank: Orders the owners, for example by incarnation. A process cannot take over from one of higher rank.
+    """
+
+    def __init__(self, postgres: Postgres, resource: str, rank: int) -> None:
+        self._postgres = postgres
+        self._resource = resource
+        self._rank = rank
+        self._holder = secrets.token_hex(8)
+        self._committed = 0
+
+    def acquire(self) -> None:
+        """Become the owner, so that no earlier owner can commit any more. Call this before reading the resource.
+
+        Raises:
+            StoreUnavailable: Repeat the call later.
+            Fenced: An owner of higher rank exists.
+        """
+        taken = self._postgres.run(
+            (
+                "INSERT INTO owners VALUES (%s, %s, %s, 0) ON CONFLICT (resource) DO UPDATE"
+                " SET rank = excluded.rank, holder = excluded.holder,"
+                " batch = CASE WHEN owners.holder = excluded.holder THEN owners.batch ELSE 0 END"
+                " WHERE owners.rank <= excluded.rank RETURNING true",
+                (self._resource, self._rank, self._holder),
+            )
+        )
+        if not taken:
+            raise Fenced(f"{self._postgres.name}: another process has taken over {self._resource}")
+
+    def write(self, *statements: Statement) -> None:
+        """Commit the statements exactly once, provided that this process is still the owner.
+
+        Raises:
+            StoreUnavailable: The outcome is unknown. The next call must pass the same statements.
+            Fenced: Another process has acquired the resource.
+            StoreError: The server rejected a statement, or has lost earlier commits in a failover.
+        """
+        begin = "SELECT begin_batch(%s, %s, %s)"
+        try:
+            self._postgres.run((begin, (self._resource, self._holder, self._committed + 1)), *statements)
+        except _Repeated:
+            # A commit can be visible before a synchronous standby has it. A further commit waits for the standby.
+            self._postgres.run(("UPDATE owners SET batch = batch WHERE resource = %s", (self._resource,)))
+        self._committed += 1
+
+
+class Documents:
+    """Named byte strings that all machines share, such as the users file. Every method is safe to repeat."""
+
+    def __init__(self, postgres: Postgres) -> None:
+        self._postgres = postgres
+
+    def get(self, name: str) -> bytes | None:
+        rows = self._postgres.run(("SELECT content FROM documents WHERE name = %s", (name,)))
+        return bytes(rows[0][0]) if rows else None
+
+    def put(self, name: str, content: bytes) -> None:
+        self._postgres.run(put_document(name, content))
+
+    def setdefault(self, name: str, content: bytes) -> bytes:
+        """Store the content unless the document exists, and return the stored content."""
+        keep = "ON CONFLICT (name) DO UPDATE SET content = documents.content RETURNING content"
+        return bytes(self._postgres.run((f"INSERT INTO documents VALUES (%s, %s) {keep}", (name, content)))[0][0])
+
+    def delete(self, name: str) -> None:
+        self._postgres.run(("DELETE FROM documents WHERE name = %s", (name,)))
+
+
+def put_document(name: str, content: bytes) -> Statement:
+    """Return the statement that creates or replaces a document, for use in a fenced write."""
+    replace = "ON CONFLICT (name) DO UPDATE SET content = excluded.content"
+    return f"INSERT INTO documents VALUES (%s, %s) {replace}", (name, content)

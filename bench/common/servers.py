@@ -1,0 +1,182 @@
+"""Starts the servers that a cluster of several machines uses: PostgreSQL, Redis and S3-compatible storage."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+START_S = 60.0
+LOOPBACK = "127.0.0.1"
+SEAWEEDFS = Path("~/.cache/kittiwake/seaweedfs").expanduser()
+"""The conda environment in which `.ci/run` installs SeaweedFS."""
+
+
+def find_program(name: str) -> str:
+    """Return the path of a server program, which is often not on PATH. Raises FileNotFoundError."""
+    postgresql = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
+    folders = [*postgresql, *os.get_exec_path(), "/usr/sbin", SEAWEEDFS / "bin"]
+    found = shutil.which(name, path=os.pathsep.join(map(str, folders)))
+    if found is None:
+        raise FileNotFoundError(f"{name} is not installed; see docs/internals/testing.md")
+    return found
+
+
+def unused_port(host: str = LOOPBACK) -> int:
+    with socket.create_server((host, 0)) as probe:
+        return int(probe.getsockname()[1])
+
+
+@contextlib.contextmanager
+def serving(
+    command: Sequence[object], address: tuple[str, int], *, stop: int = signal.SIGKILL, **options: Any
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a server, and enter the context once it accepts connections. Raises RuntimeError if it does not start."""
+    with (
+        tempfile.TemporaryFile() as log,
+        subprocess.Popen([str(part) for part in command], stdout=log, stderr=log, **options) as process,
+    ):
+        try:
+            deadline = time.monotonic() + START_S
+            while not _accepts(address):
+                if process.poll() is not None or time.monotonic() > deadline:
+                    log.seek(0)
+                    raise RuntimeError(f"{command[0]} did not start: {log.read()[-2000:].decode(errors='replace')}")
+                time.sleep(0.02)
+            yield process
+        finally:
+            process.send_signal(stop)
+
+
+def _accepts(address: tuple[str, int]) -> bool:
+    try:
+        socket.create_connection(address, timeout=1).close()
+    except OSError:
+        return False
+    return True
+
+
+class PostgresServer:
+    """A PostgreSQL server with a temporary data directory, which accepts the user `kittiwake` without a password.
+
+    As root, the server runs as the user `postgres`, because PostgreSQL refuses to run as root.
+
+    Args:
+        parent: Where to create the data directory.
+        settings: Server settings, such as `fsync="off"`.
+    """
+
+    def __init__(self, host: str = LOOPBACK, parent: Path | None = None, **settings: str) -> None:
+        self.address = host, unused_port(host)
+        self._parent = parent
+        self._settings = {"listen_addresses": host, "port": self.address[1], "unix_socket_directories": ""} | settings
+        self._account: dict[str, Any] = {"user": "postgres", "cwd": "/"} if os.geteuid() == 0 else {}
+        self._running = contextlib.ExitStack()
+        self._databases = 0
+
+    def __enter__(self) -> PostgresServer:
+        self.directory = Path(tempfile.mkdtemp(prefix="kittiwake-postgres-", dir=self._parent))
+        if self._account:
+            shutil.chown(self.directory, "postgres")
+        options = ["--username=kittiwake", "--auth=trust", "--no-sync", "--encoding=UTF8", "--locale=C"]
+        command = [find_program("initdb"), *options, str(self.directory)]
+        subprocess.run(command, check=True, capture_output=True, **self._account)
+        (self.directory / "pg_hba.conf").write_text("host all all samenet trust\n")
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.crash()
+        shutil.rmtree(self.directory)
+
+    def start(self) -> None:
+        settings = [f"--{key}={value}" for key, value in self._settings.items()]
+        command = [find_program("postgres"), "-D", self.directory, *settings]
+        self._running.enter_context(serving(command, self.address, stop=signal.SIGQUIT, **self._account))
+        ready = [find_program("pg_isready"), "--quiet", "--dbname", self.url("postgres")]
+        deadline = time.monotonic() + START_S
+        while subprocess.run(ready).returncode and time.monotonic() < deadline:
+            time.sleep(0.02)
+
+    def crash(self) -> None:
+        """Stop the server without a checkpoint. `start` recovers its data."""
+        self._running.close()
+
+    def url(self, database: str) -> str:
+        return f"postgresql://kittiwake@{self.address[0]}:{self.address[1]}/{database}"
+
+    def new_database(self) -> str:
+        """Create an empty database and return its URL."""
+        import psycopg
+
+        self._databases += 1
+        name = f"kittiwake_{self._databases}"
+        with psycopg.connect(self.url("postgres"), autocommit=True) as connection:
+            connection.execute(f"CREATE DATABASE {name}")
+        return self.url(name)
+
+
+@contextlib.contextmanager
+def redis_server(host: str = LOOPBACK) -> Iterator[str]:
+    """Run Redis without persistence, and yield its `host:port`."""
+    port = unused_port(host)
+    command = [find_program("redis-server"), "--bind", host, "--port", port, "--save", "", "--protected-mode", "no"]
+    with serving(command, (host, port)):
+        yield f"{host}:{port}"
+
+
+class S3Server(NamedTuple):
+    endpoint: str
+    pid: int
+    bucket: str = "city"
+    access_key: str = "kittiwake"
+    secret_key: str = "kittiwake-test-secret"
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables that give S3 clients this server's credentials, and keep them from asking a cloud for any."""
+        return {
+            "AWS_ACCESS_KEY_ID": self.access_key,
+            "AWS_SECRET_ACCESS_KEY": self.secret_key,
+            "AWS_REGION": "us-east-1",
+            "AWS_DEFAULT_REGION": "us-east-1",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
+
+
+@contextlib.contextmanager
+def s3_server(host: str = LOOPBACK) -> Iterator[S3Server]:
+    """Run SeaweedFS with one empty bucket."""
+    from pyarrow.fs import S3FileSystem
+
+    ports = {f"{part}.port{kind}": unused_port(host) for part in _WEED_PARTS for kind in ("", ".grpc")}
+    server = S3Server(f"http://{host}:{ports['s3.port']}", 0)
+    with tempfile.TemporaryDirectory(prefix="kittiwake-s3-") as folder:
+        keys = {"accessKey": server.access_key, "secretKey": server.secret_key}
+        identity = {"name": "kittiwake", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
+        Path(folder, "s3.json").write_text(json.dumps({"identities": [identity]}))
+        options = {"ip": host, "ip.bind": host, "dir": folder, "s3.config": f"{folder}/s3.json"} | _WEED_OPTIONS | ports
+        command = [find_program("weed"), "server", "-s3", *(f"-{key}={value}" for key, value in options.items())]
+        with serving(command, (host, ports["s3.port"]), cwd=folder) as process:
+            files = S3FileSystem(
+                access_key=server.access_key,
+                secret_key=server.secret_key,
+                region="us-east-1",
+                endpoint_override=server.endpoint,
+                allow_bucket_creation=True,
+            )
+            files.create_dir(server.bucket)
+            yield server._replace(pid=process.pid)
+
+
+_WEED_PARTS = ("master", "volume", "filer", "s3")
+_WEED_OPTIONS = {"master.volumeSizeLimitMB": 64, "volume.max": 0, "master.telemetry": "false", "s3.port.iceberg": 0}

@@ -1,0 +1,99 @@
+"""The connection to PostgreSQL: transactions, fencing and errors, against a real server."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from actors.storage.database import Fenced, StoreError, StoreUnavailable
+from actors.storage.postgres import FORMAT, Documents, Ownership, Postgres, put_document
+from bench.common.servers import unused_port
+from cluster.config import Config, StoreSettings
+
+
+def connect(url, name="a-city"):
+    return closing(Postgres(Config(name=name, store=StoreSettings(url))))
+
+
+@pytest.fixture
+def postgres(store_url):
+    with connect(store_url) as postgres:
+        postgres.create("CREATE TABLE IF NOT EXISTS numbers (n integer PRIMARY KEY)")
+        yield postgres
+
+
+def insert(number):
+    return "INSERT INTO numbers VALUES (%s)", (number,)
+
+
+def numbers(postgres):
+    return [n for (n,) in postgres.run(("SELECT n FROM numbers ORDER BY n", ()))]
+
+
+def test_the_statements_of_one_call_are_one_transaction(postgres):
+    postgres.run(insert(1), insert(2))
+    with pytest.raises(StoreError, match="duplicate key") as raised:
+        postgres.run(insert(3), insert(1), insert(4))
+    assert not isinstance(raised.value, StoreUnavailable)
+    assert numbers(postgres) == [1, 2]
+
+
+def test_a_former_owner_can_neither_write_nor_take_the_resource_back(postgres):
+    former, current = Ownership(postgres, "slot 0", 1), Ownership(postgres, "slot 0", 2)
+    former.acquire()
+    former.write(insert(1))
+    current.acquire()
+    with pytest.raises(Fenced, match="slot 0"):
+        former.write(insert(2))
+    with pytest.raises(Fenced, match="slot 0"):
+        former.acquire()
+    current.write(insert(3))
+    assert numbers(postgres) == [1, 3]
+
+
+def test_a_database_that_has_lost_commits_is_reported(postgres):
+    owner = Ownership(postgres, "slot 0", 1)
+    owner.acquire()
+    owner.write(insert(1))
+    postgres.run(("UPDATE owners SET batch = 0", ()))  # as after a failover to an asynchronous standby
+    with pytest.raises(StoreError, match="lost 1 committed transactions of slot 0"):
+        owner.write(insert(2))
+
+
+def test_clusters_that_share_a_database_have_separate_documents(postgres, store_url):
+    documents = Documents(postgres)
+    assert documents.setdefault("key", b"\0first") == documents.setdefault("key", b"second") == b"\0first"
+    postgres.run(put_document("key", b"third"))
+    with connect(store_url, "other") as other:
+        other.create()
+        assert (documents.get("key"), Documents(other).get("key")) == (b"third", None)
+    documents.delete("key")
+    assert documents.get("key") is None
+
+
+def test_several_processes_can_create_the_schema_at_once(store_url):
+    def create(number):
+        with connect(store_url) as postgres:
+            postgres.create("CREATE TABLE IF NOT EXISTS numbers (n integer)")
+            postgres.run(insert(number))
+            return number in numbers(postgres)
+
+    with ThreadPoolExecutor(4) as pool:
+        assert all(pool.map(create, range(4)))
+
+
+def test_a_schema_of_a_newer_version_is_refused(postgres):
+    postgres.run(("UPDATE format SET version = %s", (FORMAT + 1,)))
+    with pytest.raises(StoreError, match="newer"):
+        postgres.create()
+
+
+def test_errors_do_not_show_the_password():
+    with pytest.raises(StoreError) as invalid:
+        connect("postgresql://me:secret@[db/x")
+    with (
+        connect(f"postgresql://me:secret@127.0.0.1:{unused_port()}/x") as postgres,
+        pytest.raises(StoreUnavailable, match=r"PostgreSQL at 127\.0\.0\.1, database x") as unreachable,
+    ):
+        postgres.create()
+    assert "secret" not in f"{invalid.value} {unreachable.value}"
