@@ -9,6 +9,7 @@
     transition         the phases of one view change
     recovery           the phases of one crash recovery
     phases             phase timing
+    lease              when a standby coordinator may take over
 
     roster             starts and stops processes
     sessions           tracks where each client is logged in and where its durable session is stored
