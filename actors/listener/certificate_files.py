@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from cluster.client.tls import ALPN
-from cluster.config import ClientPort, MqttListener, TlsFiles
+from cluster.config import ListeningPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
 
 WEB = ("http/1.1", "h2", "http/1.0")
@@ -37,7 +37,7 @@ class TlsOptions(NamedTuple):
     """An OpenSSL cipher list, or None for Python's default."""
 
     @classmethod
-    def of(cls, port: ClientPort) -> TlsOptions:
+    def of(cls, port: ListeningPort) -> TlsOptions:
         return cls(port.client_certificates != "optional", port.ciphers) if isinstance(port, MqttListener) else cls()
 
 

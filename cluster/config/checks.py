@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterator
 
-from cluster.config.sections import ALL_INTERFACES, MAX_SLOTS, ClientPort, Config
+from cluster.config.ports import MAIN_PORTS, port_collisions
+from cluster.config.sections import MAX_SLOTS, Config, ListeningPort
 from cluster.errors import FilterError, RefusedError
 from cluster.loopback import is_loopback
 from cluster.messages import MAIN_LISTENER, SDK_LISTENER
@@ -38,11 +40,15 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
     """
     if config.layers.matchers * config.layers.matcher_copies > MAX_SLOTS:
         yield ("layers.matcher_copies", f"multiplied by layers.matchers, it gives more than {MAX_SLOTS} processes")
-    last = (config.mqtt.port or 0) + config.layers.connection_points - 1
+    last = config.client_port.port_of(config.mqtt.port or 0, config.layers.connection_points - 1)
     if config.mqtt.port and last > 65535:
         yield ("mqtt.port", f"connection point ports end at {last}, the limit is 65535")
     for key, port in config.ports.items():
         yield from _wrong_port(key, port, config, guarded)
+    yield from _wrong_sharing(config)
+    for key, reason in port_collisions(config, range(config.layers.connection_points)):
+        if key not in MAIN_PORTS:  # checked at the start, because `--port` can still change them
+            yield key, reason
     yield from _wrong_listeners(config)
     lanes = config.lanes
     if not lanes.port_numbers:
@@ -62,11 +68,12 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
             f"{config.web.host} is open to others and there is no TLS: set web.tls, "
             "or set web.insecure: no-tls behind a proxy that terminates TLS",
         )
-    for proxy in config.web.proxies:
-        try:
-            ipaddress.ip_network(proxy, strict=False)
-        except ValueError:
-            yield ("web.proxies", f"{proxy!r} is not an IP address or network, such as 10.0.0.0/8")
+    for key, proxies in (("web.proxies", config.web.proxies), ("client_port.proxies", config.client_port.proxies)):
+        for proxy in proxies:
+            try:
+                ipaddress.ip_network(proxy, strict=False)
+            except ValueError:
+                yield (key, f"{proxy!r} is not an IP address or network, such as 10.0.0.0/8")
     if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
         yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
     if config.durable.expires_s > config.durable.expires_s_max:
@@ -79,8 +86,8 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("timing.role_lost_ms", "below two heartbeats of timing.role_heartbeat_ms")
 
 
-def _wrong_port(key: str, port: ClientPort, config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
-    last = port.port + config.layers.connection_points - 1
+def _wrong_port(key: str, port: ListeningPort, config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
+    last = config.client_port.port_of(port.port, config.layers.connection_points - 1)
     if port.port and last > 65535:
         yield (f"{key}.port", f"connection point ports end at {last}, the limit is 65535")
     if guarded and port.needs_tls:
@@ -96,15 +103,7 @@ def _wrong_port(key: str, port: ClientPort, config: Config, guarded: bool) -> It
 
 def _wrong_listeners(config: Config) -> Iterator[tuple[str, str]]:
     names = {SDK_LISTENER: "client_port", MAIN_LISTENER: "mqtt.port"}
-    count, clients = config.layers.connection_points, config.client_port
-    taken = [("client_port", clients.host, clients.port, count), ("mqtt.port", clients.host, config.mqtt.port, count)]
-    if config.metrics.enabled and config.ray.address is None:
-        taken.append(("metrics.port", config.metrics.host, config.metrics.port, 1))
     for key, listener in config.mqtt_listeners.items():
-        for other, host, first, width in taken:
-            if first and -count < listener.port - first < width and _share_an_address(host, listener.host):
-                yield (f"{key}.port", f"{other} uses the same port; connection point k listens on port + k")
-        taken.append((key, listener.host, listener.port, count))
         if names.setdefault(listener.label, key) != key:
             yield (f"{key}.name", f"{listener.label!r} is the name of {names[listener.label]}")
         if listener.client_certificates != "optional" and (listener.tls is None or listener.tls.client_ca is None):
@@ -113,8 +112,15 @@ def _wrong_listeners(config: Config) -> Iterator[tuple[str, str]]:
             yield (f"{key}.ciphers", "needs tls")
 
 
-def _share_an_address(one: str, other: str) -> bool:
-    hosts = {one, other}
-    if len(hosts) == 1 or ALL_INTERFACES in hosts or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"}):
-        return True
-    return (":" in one) == (":" in other) and not hosts.isdisjoint(("0.0.0.0", "::"))
+def _wrong_sharing(config: Config) -> Iterator[tuple[str, str]]:
+    clients = config.client_port
+    if clients.advertise is not None:
+        found = re.fullmatch(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})", clients.advertise)
+        if found is None or not 0 < int(found[2]) <= 65535:
+            yield ("client_port.advertise", f"{clients.advertise!r} is not a HOST:PORT, such as broker.example:7400")
+    if clients.is_shared:
+        for key, port in (("client_port.port", clients.port), ("mqtt.port", config.mqtt.port)):
+            if port == 0:
+                yield (key, "0 picks a free port for each connection point, but shared ports need a fixed number")
+    elif clients.ready_port is not None:
+        yield ("client_port.ready_port", "needs client_port.shared or client_port.advertise")

@@ -48,6 +48,8 @@ STOP_SWAP_STOPS = (
 DATA_FILE = "coordinator.db"
 """A file present in every data directory, used to recognise one."""
 USERS_FILE = "users.yaml"
+SHARED_PORT_PING_MS = 750
+"""The default ping interval with shared ports, at which an SDK client detects a lost machine within 3 s."""
 ALL_INTERFACES = "*"
 """The host that stands for all IPv4 and IPv6 addresses."""
 
@@ -94,18 +96,8 @@ class TlsFiles(Settings, frozen=True):
     client_crl: str | None = None
 
 
-class ClientPort(Settings, frozen=True):
-    """The port for SDK clients.
-
-    host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
-    `insecure`.
-    port: Connection point k listens on port + k. 0 picks any free port.
-    tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
-    issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a
-    connection point, and are reloaded within a minute of a change. `kittiwake tls new` creates files for testing.
-    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
-    terminates TLS), or without both (true).
-    """
+class ListeningPort(Settings, frozen=True):
+    """The settings that `client_port` and each entry of `mqtt.listeners` have in common."""
 
     host: str = "127.0.0.1"
     port: Port = 7400
@@ -126,12 +118,48 @@ class ClientPort(Settings, frozen=True):
         return self.tls is None and not is_loopback(self.host) and self.insecure not in (True, "no-tls")
 
 
-class MqttListener(ClientPort, frozen=True):
+class ClientPort(ListeningPort, frozen=True):
+    """The port for SDK clients.
+
+    host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
+    `insecure`.
+    port: Connection point k listens on port + k, unless the ports are `shared`. 0 picks any free port.
+    tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
+    issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a
+    connection point, and are reloaded within a minute of a change. `kittiwake tls new` creates files for testing.
+    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
+    terminates TLS), or without both (true).
+    shared: true makes all connection points listen on the same `port`, `mqtt.port` and `mqtt.listeners` ports, also on
+    one machine (Linux only). A client is forwarded to its durable session inside the cluster instead of redirected.
+    advertise: The `HOST:PORT` at which SDK clients reach the cluster: a load balancer, or a name with several
+    addresses. Clients are given no other address. It implies `shared`.
+    proxies: Addresses or networks of load balancers whose PROXY protocol header (version 1 or 2) is trusted, on the SDK
+    port and all MQTT ports.
+    ready_port: A port on `host` that answers `GET /ready` in plain HTTP, with 200 while a connection point on that
+    machine can serve clients. It requires shared ports. null opens no such port.
+    """
+
+    shared: bool = False
+    advertise: str | None = None
+    proxies: list[str] = []
+    ready_port: Annotated[int, Meta(ge=1, le=65535)] | None = None
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether all connection points listen on the same ports."""
+        return self.shared or self.advertise is not None
+
+    def port_of(self, first: int, slot: int) -> int:
+        """Return the port of the connection point with this slot number, for the configured port `first`."""
+        return first if self.is_shared or not first else first + slot
+
+
+class MqttListener(ListeningPort, frozen=True):
     """An additional MQTT port with its own address and certificate. The port also serves WebSocket clients.
 
     host: The address to listen on. `*` means all IPv4 and IPv6 addresses. A non-loopback address requires `users` and
     `tls`, or `insecure`.
-    port: Connection point k listens on port + k.
+    port: Connection point k listens on port + k, unless `client_port.shared` is set.
     tls: `{certificate: FILE, key: FILE}` enables TLS, as in `client_port.tls`. null serves plain TCP.
     insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`), or without both (true).
     name: The name by which `listeners` in the users file refers to this listener. null uses the port number.
@@ -199,9 +227,9 @@ class MqttSettings(Settings, frozen=True):
     host and TLS settings of `client_port`.
 
     enabled: false disables the MQTT port and all `listeners`.
-    port: Connection point k listens on port + k. 0 picks any free port. With null, a loopback `client_port.host` uses
-    1883 (or any free port if 1883 is in use), and any other host opens no MQTT port. If there are `listeners`, null
-    opens only those.
+    port: Connection point k listens on port + k, unless `client_port.shared` is set. 0 picks any free port. With null,
+    a loopback `client_port.host` uses 1883 (or any free port if 1883 is in use), and any other host opens no MQTT port.
+    If there are `listeners`, null opens only those.
     listeners: More MQTT ports, each like `{host: 0.0.0.0, port: 8883, tls: {certificate: FILE, key: FILE}}`.
     origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
     from the broker's own host are always allowed.
@@ -485,8 +513,9 @@ class ValidSettings(Settings, frozen=True):
 class Timing(Settings, frozen=True):
     """Heartbeats and failure detection.
 
-    client_heartbeat_ms: Interval between pings to a client. A client that is silent for three intervals is
-    disconnected.
+    client_heartbeat_ms: A client that is silent for three of these intervals is disconnected.
+    client_ping_ms: Interval between pings to an SDK client, which reconnects after three to four intervals of silence.
+    It is at most `client_heartbeat_ms`. null uses that value, or 750 with `client_port.shared`.
     role_heartbeat_ms: Interval between a process's heartbeats to the coordinator.
     role_lost_ms: A process that sends no heartbeat for this long is replaced.
     """
@@ -494,6 +523,7 @@ class Timing(Settings, frozen=True):
     client_heartbeat_ms: Positive = 10_000
     role_heartbeat_ms: Positive = 250
     role_lost_ms: Positive = 1_500
+    client_ping_ms: Positive | None = None
 
 
 class Transitions(Settings, frozen=True):
@@ -698,9 +728,16 @@ class Config(Settings, frozen=True):
         return {f"mqtt.listeners[{index}]": listener for index, listener in enumerate(listeners)}
 
     @property
-    def ports(self) -> dict[str, ClientPort]:
+    def ports(self) -> dict[str, ListeningPort]:
         """`client_port` and the additional MQTT listeners, by configuration key."""
         return {"client_port": self.client_port, **self.mqtt_listeners}
+
+    @property
+    def client_ping_ms(self) -> int:
+        """The effective interval between pings to an SDK client."""
+        longest_ms = self.timing.client_heartbeat_ms
+        default_ms = SHARED_PORT_PING_MS if self.client_port.is_shared else longest_ms
+        return min(self.timing.client_ping_ms or default_ms, longest_ms)
 
     @property
     def identity_listeners(self) -> frozenset[str]:

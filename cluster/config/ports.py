@@ -1,0 +1,39 @@
+"""Finds collisions between the ports that the connection points of a cluster listen on."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from cluster.config.sections import ALL_INTERFACES, Config
+
+MAIN_PORTS = ("client_port", "mqtt.port")
+"""The keys under which `port_collisions` reports the SDK port and the main MQTT port."""
+PORT_PER_SLOT = "connection point k listens on port + k, unless client_port.shared is set"
+
+
+def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[str, str]]:
+    """Yield the key to change and the reason for each port that connection points with these slots could not open."""
+    clients, metrics = config.client_port, config.metrics
+    ports = [
+        ("client_port", clients.host, clients.port),
+        ("mqtt.port", clients.host, config.mqtt.port if config.mqtt.enabled else None),
+        *((key, one.host, one.port) for key, one in config.mqtt_listeners.items()),
+        ("client_port.ready_port", clients.host, clients.ready_port if clients.is_shared else None),
+    ]
+    taken = [("metrics.port", metrics.host, {metrics.port})] if metrics.enabled and config.ray.address is None else []
+    for name, host, first in ports:
+        if not first:
+            continue
+        numbers = {clients.port_of(first, slot) for slot in slots}
+        key = f"{name}.port" if name in config.mqtt_listeners else name
+        for other, other_host, other_numbers in taken:
+            if not numbers.isdisjoint(other_numbers) and _share_an_address(host, other_host):
+                yield key, f"{other} uses the same port" + ("" if clients.is_shared else f"; {PORT_PER_SLOT}")
+        taken.append((name, host, numbers))
+
+
+def _share_an_address(one: str, other: str) -> bool:
+    hosts = {one, other}
+    if len(hosts) == 1 or ALL_INTERFACES in hosts or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"}):
+        return True
+    return (":" in one) == (":" in other) and not hosts.isdisjoint(("0.0.0.0", "::"))
