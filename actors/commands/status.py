@@ -34,7 +34,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     """Show the state of the cluster on this machine: one snapshot of `kittiwake top`.
 
     Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, or if a process is lost or
-    waiting for disk space.
+    waiting for disk space or for the store.
 
     \b
     kittiwake status
@@ -50,7 +50,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
         if verbose:
             click.echo("\n" + describe(document))
-    is_healthy = document.get("state") == "serving" and not document.get("lost") and not disk_line(document)
+    is_healthy = document.get("state") == "serving" and not document.get("lost") and not waiting_lines(document)
     ctx.exit(0 if is_healthy else 1)
 
 
@@ -83,7 +83,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *mqtt_line(mqtt, config),
             *rules_line(view.status),
             f"data in {directory}",
-            *disk_line(view.status),
+            *waiting_lines(view.status),
             *retained_line(view.status),
             *([f"the users are unchanged: {failed}"] if failed else []),
         ]
@@ -102,11 +102,19 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
     return lines
 
 
-def disk_line(document: Mapping[str, Any]) -> list[str]:
-    waiting = ["coordinator"] if document.get("coordinator", {}).get("disk_full") else []
-    members = document.get("members", [])
-    waiting += [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("disk_full")]
-    return [f"THE DISK IS FULL, waiting for space: {', '.join(waiting)}"] if waiting else []
+def waiting_lines(document: Mapping[str, Any]) -> list[str]:
+    """Return the lines that name the processes whose writes wait for disk space or for the store."""
+    processes = {"coordinator": document.get("coordinator", {})}
+    processes |= {f"{row['layer']} {row['slot']}": row.get("counters", {}) for row in document.get("members", [])}
+    headlines = {
+        "disk_full": "THE DISK IS FULL, waiting for space",
+        "store_unavailable": "THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL",
+    }
+    return [
+        f"{headline}: {', '.join(waiting)}"
+        for gauge, headline in headlines.items()
+        if (waiting := [name for name, gauges in processes.items() if gauges.get(gauge)])
+    ]
 
 
 def retained_line(document: Mapping[str, Any]) -> list[str]:

@@ -7,8 +7,9 @@ heartbeats stay on time. A process that was idle ends its turn as soon as it has
 
 A state machine that raises an exception is never used again: the shell logs the error and calls `failed`.
 
-If the coordinator's state cannot be persisted because the disk is full, all later instructions wait, since they may
-depend on it. Only admin queries and the shutdown notice for clients bypass that queue.
+If the coordinator's state cannot be persisted because the disk is full or the store is unavailable, all later
+instructions wait, since they may depend on that state. Only admin queries and the shutdown notice for clients
+bypass that queue.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from actors.runtime.lanes import TURN_NS, Lanes
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
 from actors.runtime.transport import Identity
-from actors.storage.full_disk import RETRY_S, DiskWait, is_disk_full
+from actors.storage.waiting import RETRY_S, StoreWait, must_wait
 from cluster.config import LaneSettings
 from cluster.messages import (
     AdoptOutput,
@@ -41,7 +42,6 @@ from cluster.messages import (
     CloseClient,
     Connect,
     Disconnect,
-    DiskFull,
     Drain,
     Drained,
     Event,
@@ -70,6 +70,7 @@ from cluster.messages import (
     Store,
     Stored,
     Tick,
+    WritesWait,
 )
 from cluster.metrics.measures import Measures
 from cluster.wire.codec import encode_message
@@ -158,7 +159,7 @@ class Shell:
         self.login_checker: LoginChecker | None = None
         self.directory: Path | None = None
         """The coordinator's data directory, used to distinguish a full disk from other write errors."""
-        self.disk_wait = DiskWait(str(own.peer), lambda is_full: self.post(DiskFull(is_full)))
+        self.store_wait = StoreWait(str(own.peer), lambda cause: self.post(WritesWait(cause)))
         self._postponed: list[Instruction] = []
         self._filter_worker = FilterWorker(self.post)
         self._loop = asyncio.get_running_loop()
@@ -414,9 +415,9 @@ class Shell:
         try:
             self.supervisor.persist(instruction.memory, instruction.entry)
         except Exception as error:
-            if not is_disk_full(error, self.directory):
+            if not must_wait(error, self.directory):
                 raise
-            self.disk_wait.begin(error)
+            self.store_wait.begin(error)
             self._postponed.append(instruction)
             self._loop.call_later(RETRY_S, self._execute_postponed)
 
@@ -426,7 +427,7 @@ class Shell:
         postponed, self._postponed = self._postponed, []
         self.act(lambda: postponed)
         if not self._postponed and not self.is_stopped:
-            self.disk_wait.end()
+            self.store_wait.end()
 
     def _tick(self) -> None:
         self._ticked_ns = perf_counter_ns()

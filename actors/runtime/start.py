@@ -39,7 +39,6 @@ from cluster.messages import (
     COORDINATOR_PEER,
     EXIT_POINT,
     Connect,
-    DiskFull,
     Drained,
     Event,
     Instruction,
@@ -49,6 +48,7 @@ from cluster.messages import (
     OutputMarks,
     Peer,
     Tick,
+    WritesWait,
 )
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
@@ -62,7 +62,7 @@ SLOTS = 2047
 class Clocked:
     """Gives the coordinator the current time before each event, so that it measures durations to the millisecond.
 
-    The clock is frozen while the disk is full. The coordinator's instructions are held back then, and it would
+    The clock is frozen while a write waits. The coordinator's instructions are held back then, and it would
     otherwise replace healthy slices for not replying.
     """
 
@@ -70,18 +70,18 @@ class Clocked:
         self._machine = machine
         self._measures = measures
         self._now_ms = 0
-        self.is_disk_full = False
+        self.waiting = WritesWait("")
 
     def handle(self, event: Event) -> list[Instruction]:
         """Pass the current time and then the event to the coordinator, and return its instructions for both."""
         if isinstance(event, Tick) and self._measures is not None and self._measures.due(event.now_ms):
             self._measures.report({}, event.now_ms)  # the report is not sent anywhere; the exporter reads the totals
-        if isinstance(event, DiskFull):
-            self.is_disk_full = event.is_full
-            self._machine.process = {**(self._machine.process or {}), "disk_full": int(event.is_full)}
-        if self.is_disk_full and isinstance(event, Tick):
+        if isinstance(event, WritesWait):
+            self.waiting = event
+            self._machine.process = {**(self._machine.process or {}), **event.gauges()}
+        if self.waiting.cause and isinstance(event, Tick):
             return []
-        if self.is_disk_full or isinstance(event, Tick | Drained):
+        if self.waiting.cause or isinstance(event, Tick | Drained):
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000
         if now_ms == self._now_ms:
@@ -145,7 +145,7 @@ def _export_cluster(
     """Serve the coordinator's metrics and the list of scrape targets, and write that list to the data directory."""
 
     def series() -> Iterator[Series]:
-        gauges = machine.gauges() | measures.totals() | {"disk_full": int(clocked.is_disk_full)}
+        gauges = machine.gauges() | measures.totals() | clocked.waiting.gauges()
         yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
         yield from more()
 
@@ -317,7 +317,7 @@ def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
     memory = Recovered([], [], [], []) if store is None else store.read()
     restored = JournalRestored(memory, time.time_ns() // 1000)
     shell.session_writer = Writer(
-        store, opens, stored=shell.stored, failed=shell.store_failed, waits=shell.disk_wait, directory=config.directory
+        store, opens, stored=shell.stored, failed=shell.store_failed, waits=shell.store_wait, directory=config.directory
     )
     return restored
 

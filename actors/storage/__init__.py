@@ -7,6 +7,7 @@ session_store  a connection point's durable sessions, valid publications and dea
 output_writer  an exit point's matched output
 recording      the autoscaler's recorded signals
 users_file     reads, writes and watches users.yaml
-full_disk      detects a full disk, and waits for space
+full_disk      detects a full disk
+waiting        makes writers wait for disk space or for the store
 locks          the errors of file systems without locks
 """

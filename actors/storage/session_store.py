@@ -20,10 +20,11 @@ import queue
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 from actors.storage.database import StoreError, open_database, transaction
-from actors.storage.full_disk import RETRY_S, DiskWait, is_disk_full
+from actors.storage.waiting import StoreWait
 from cluster.connection_point.journal import (
     ASIDE,
     Append,
@@ -333,7 +334,7 @@ class Writer:
         opens: Creates the store for the first batch if `store` is None, so that no file exists until it is needed.
         stored: Called with the number of the last durable batch.
         failed: Called once with the error if opening or writing fails. Nothing is written afterwards.
-        waits: Notified of a full disk, which is not a failure.
+        waits: Notified of a full disk or an unavailable store, which is not a failure.
         directory: The file's directory, used to distinguish a full disk from other errors.
     """
 
@@ -344,10 +345,10 @@ class Writer:
         *,
         stored: Callable[[int], None],
         failed: Callable[[BaseException], None],
-        waits: DiskWait | None = None,
+        waits: StoreWait | None = None,
         directory: Path | None = None,
     ) -> None:
-        self._waits = waits or DiskWait("the session store")
+        self._waits = waits or StoreWait("the session store")
         self._directory = directory
         self._closing = threading.Event()
         self._store = store
@@ -363,7 +364,7 @@ class Writer:
         self._waiting.put(batch)
 
     def close(self) -> None:
-        """Write the queued batches unless the disk is full, then stop the thread and close the store."""
+        """Write the queued batches unless they must wait, then stop the thread and close the store."""
         self._closing.set()
         self._waiting.put(None)
         self._thread.join()
@@ -374,33 +375,23 @@ class Writer:
         while True:
             batches, ended = self._take()
             if batches:
+                writes = [write for batch in batches for write in batch.writes]
                 try:
-                    if not self._write([write for batch in batches for write in batch.writes]):
-                        log.warning("the disk is still full: what was not acknowledged yet is not stored")
-                        return
+                    self._waits.retry(partial(self._write, writes), self._closing, self._directory)
                 except BaseException as error:
-                    self._failed(error)
+                    if self._closing.is_set() and self._waits.cause:
+                        log.warning("stopping without the writes that were not acknowledged yet: %s", error)
+                    else:
+                        self._failed(error)
                     return
                 self._stored(batches[-1].number)
             if ended:
                 return
 
-    def _write(self, writes: list[Write]) -> bool:
-        """Commit the writes, waiting for disk space if needed. Return False if the writer is closed while waiting."""
-        while True:
-            try:
-                if self._store is None:
-                    self._store = self._opens()
-                self._store.write(writes)
-            except StoreError as error:
-                if not is_disk_full(error, self._directory):
-                    raise
-                self._waits.begin(error)
-                if self._closing.wait(RETRY_S):
-                    return False
-            else:
-                self._waits.end()
-                return True
+    def _write(self, writes: list[Write]) -> None:
+        if self._store is None:
+            self._store = self._opens()
+        self._store.write(writes)
 
     def _take(self) -> tuple[list[Store], bool]:
         """Block until a batch is queued, then return all queued batches and whether the writer has been closed."""

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
-from actors.storage.full_disk import wait_for_space
+from actors.storage.waiting import wait_for_space
 from actors.supervision.processes import actor_options, leave, node_id, nodes_alive, prepare_process
 from actors.supervision.standby import NAMES, Standby, other_name
 from actors.supervision.succession import Succession, Where, where

@@ -259,8 +259,8 @@ class Journal:
     """Collects writes into numbered batches, and runs callbacks when a batch is on disk."""
 
     def __init__(self) -> None:
-        self.is_disk_full = False
-        """Whether the oldest pending batch is waiting for disk space."""
+        self.waits_for = ""
+        """Why the oldest pending batch cannot be written (see `WritesWait`), or "" if nothing prevents it."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
         self._changed_quietly: dict[Journalled, None] = {}
@@ -325,8 +325,12 @@ class Journal:
             next(batch for known, batch in self._batches if known == number).actions.append(action)
 
     def take(self) -> Store | None:
-        """Close the current batch and return the instruction to write it; None if it has no writes or callbacks."""
-        if not (self._writes or self._changed or self._actions):
+        """Close the current batch and return the instruction to write it; None if it has no writes or callbacks.
+
+        While an earlier batch waits for the store, the current batch stays open. An object that keeps changing then
+        adds one write, however long the wait lasts.
+        """
+        if self.waits_for or not (self._writes or self._changed or self._actions):
             return None
         batch = _Batch(actions=self._actions)
         writes, self._writes, self._actions = self._writes, [], []

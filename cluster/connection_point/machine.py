@@ -39,7 +39,6 @@ from cluster.messages import (
     ClientFree,
     ClientFull,
     ClientReads,
-    DiskFull,
     Drained,
     Event,
     FilterParsed,
@@ -54,6 +53,7 @@ from cluster.messages import (
     Settled,
     Stored,
     Tick,
+    WritesWait,
 )
 from cluster.messages.ids import SESSION_MASK
 
@@ -165,8 +165,8 @@ class ConnectionPoint:
                     if isinstance(one, DurableSession) and one.number in self._table.sessions:
                         self._table.touched[one.number] = self._table.sessions[one.number]
                 parts.client_departure.see_emptied()
-            case DiskFull(is_full):
-                parts.journal.is_disk_full = is_full
+            case WritesWait(cause):
+                parts.journal.waits_for = cause
             case JournalRestored(memory, now_us):
                 self._clock.time_us = now_us
                 parts.durable_sessions.restore(memory)
@@ -322,7 +322,7 @@ class ConnectionPoint:
             "durable_arriving": len(parts.resident_sessions.arriving),
             "durable_bytes": parts.resident_sessions.usage.bytes,
             "unstored_portions": parts.journal.pending,
-            "disk_full": int(parts.journal.is_disk_full),
+            **WritesWait(parts.journal.waits_for).gauges(),
             "in_flight": parts.publication_intake.outcomes.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
             "held_runs": len(parts.run_tokens.held),

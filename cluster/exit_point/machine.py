@@ -75,6 +75,7 @@ from cluster.messages import (
     Settled,
     Stored,
     StreamEnd,
+    WritesWait,
 )
 from cluster.view import View, view_of
 
@@ -131,6 +132,7 @@ class ExitPoint:
         self.counters = dict.fromkeys(
             ("released", "matched", "unmatched", "rejected", "duplicates", "notifications"), 0
         )
+        self.counters |= WritesWait("").gauges()
 
     def handle(self, event: Event) -> list[Instruction]:
         """Process one event, and return the instructions to execute in order."""
@@ -149,6 +151,8 @@ class ExitPoint:
                 self._send_acknowledgements()
         elif isinstance(event, Stored | NotStored | OutputMarks | OutputSealed | OutputState):
             self._about_output(event)
+        elif isinstance(event, WritesWait):
+            self.counters.update(event.gauges())
         out, self._out = self._out, []
         return out
 

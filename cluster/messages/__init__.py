@@ -54,8 +54,10 @@ from cluster.messages.conditions import (
     StartCondition,
 )
 from cluster.messages.events import (
+    DISK_FULL,
     MAIN_LISTENER,
     SDK_LISTENER,
+    STORE_UNAVAILABLE,
     Authenticated,
     ClientBytes,
     ClientClosed,
@@ -64,7 +66,6 @@ from cluster.messages.events import (
     ClientFull,
     ClientReads,
     Died,
-    DiskFull,
     Drained,
     Event,
     FilterParsed,
@@ -82,6 +83,7 @@ from cluster.messages.events import (
     SpawnFailed,
     Stored,
     Tick,
+    WritesWait,
 )
 from cluster.messages.forwarded import AboutClient, FromClient, ToClient
 from cluster.messages.handover import (
@@ -270,6 +272,7 @@ __all__ = [
     "COORDINATOR",
     "COORDINATOR_PEER",
     "DATA_LAYERS",
+    "DISK_FULL",
     "EXIT_POINT",
     "MAIN_LISTENER",
     "MATCHER",
@@ -278,6 +281,7 @@ __all__ = [
     "SDK_LISTENER",
     "SESSION_BITS",
     "SESSION_MASK",
+    "STORE_UNAVAILABLE",
     "SUBSCRIPTION_BITS",
     "SUBSCRIPTION_MASK",
     "Abort",
@@ -328,7 +332,6 @@ __all__ = [
     "DeviceRetired",
     "Died",
     "Disconnect",
-    "DiskFull",
     "Drain",
     "Drained",
     "DurableEnded",
@@ -456,6 +459,7 @@ __all__ = [
     "ValidSearches",
     "WithdrawValid",
     "WithdrawnValid",
+    "WritesWait",
     "client_key",
     "first_number",
     "slot_of",

@@ -137,13 +137,18 @@ class Stored(NamedTuple):
     upto: int
 
 
-class DiskFull(NamedTuple):
-    """The disk has become full (True), or has space again (False).
+DISK_FULL, STORE_UNAVAILABLE = "disk_full", "store_unavailable"
+"""The reasons why a write can wait. Each is also the name of a gauge."""
 
-    Reported when a database write starts waiting for space, and when that write completes.
-    """
 
-    is_full: bool
+class WritesWait(NamedTuple):
+    """A database write has started to wait, or the waiting write has completed."""
+
+    cause: str
+    """DISK_FULL or STORE_UNAVAILABLE, or "" once the write has completed."""
+
+    def gauges(self) -> dict[str, int]:
+        return {DISK_FULL: int(self.cause == DISK_FULL), STORE_UNAVAILABLE: int(self.cause == STORE_UNAVAILABLE)}
 
 
 class NotStored(NamedTuple):
@@ -207,7 +212,7 @@ Event = (
     | Died
     | JournalRestored
     | Stored
-    | DiskFull
+    | WritesWait
     | NotStored
     | OutputMarks
     | OutputSealed

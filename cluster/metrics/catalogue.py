@@ -283,6 +283,11 @@ DELIVERY = (
         (CONNECTION_POINT, COORDINATOR),
         "1 while a write to the data directory waits for disk space, else 0.",
     ),
+    _gauge(
+        "store_unavailable",
+        (CONNECTION_POINT, EXIT_POINT, COORDINATOR),
+        "1 while a process waits because PostgreSQL is unreachable, full or read-only, else 0.",
+    ),
 )
 
 DELAYS = (

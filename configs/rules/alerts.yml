@@ -237,6 +237,17 @@ groups:
             Durable sessions, valid publications and their publishers are waiting, as are scaling and recovery. No
             acknowledged data is lost, and work resumes when you free some space. `kittiwake status` names the waiting
             processes.
+      # A failover of the database takes about half a minute, and needs no operator.
+      - alert: KittiwakeStoreUnavailable
+        expr: max by (cluster) (kittiwake_store_unavailable) == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "PostgreSQL is unreachable, full or read-only"
+          description: >-
+            Durable sessions, valid publications and their publishers are waiting, as are scaling and recovery. No
+            acknowledged data is lost, and work resumes when the database returns. `kittiwake status` names the waiting
+            processes, and their log gives the error.
       # A single failed write is retried. More than one failure per minute for five minutes suggests a broken disk or
       # mount.
       - alert: KittiwakeOutputFails

@@ -28,6 +28,18 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeDiskFull", alertstate="firing", severity="page"}', value: 1}
 
+  - name: the store is unavailable for longer than a failover takes
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_store_unavailable{layer="connection_point", slot="0"}', values: '0x4 1x20'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: []}
+      - expr: 'ALERTS'
+        eval_time: 135s
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KittiwakeStoreUnavailable", alertstate="firing", severity="page"}', value: 1}
+
   - name: writes of one exit point fail all the time, one of another one has
     interval: 15s
     input_series:

@@ -280,8 +280,8 @@ class DurableSessions:
             durable.retry_due(self._clock.now_ms)
             if not durable.has_delayed:
                 del self._retrying[number]
-        if self._journal.is_disk_full:
-            # A full disk stalls these clients' windows, so they must not be disconnected as slow consumers.
+        if self._journal.waits_for:
+            # A waiting write stalls these clients' windows, so they must not be disconnected as slow consumers.
             for durable in self._resident_sessions:
                 self._table.sessions[durable.number].stalled_ms = None
         self._expire()

@@ -8,13 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.commands.status import disk_line
+from actors.commands.status import waiting_lines
 from actors.commands.top import snapshot
 from actors.runtime import shell
-from actors.storage import full_disk, session_store
+from actors.storage import full_disk, waiting
 from actors.storage.database import StoreError
-from actors.storage.full_disk import is_disk_full, wait_for_space
+from actors.storage.full_disk import is_disk_full
 from actors.storage.session_store import DeadLetters, SessionStore, dead_letters_path
+from actors.storage.waiting import wait_for_space
 from actors.supervision.supervisor import RaySupervisor
 from cluster import connect
 from cluster.config import ClientPort, Config, Flow
@@ -31,7 +32,7 @@ LARGE = "x" * 8000
 
 @pytest.fixture(autouse=True)
 def quick_retries(monkeypatch):
-    for module in (full_disk, session_store, shell):
+    for module in (waiting, shell):
         monkeypatch.setattr(module, "RETRY_S", 0.01)
 
 
@@ -56,7 +57,7 @@ async def started(directory, **settings):
 
 
 async def shown(cluster):
-    return disk_line((await snapshot(cluster.admin)).status)
+    return waiting_lines((await snapshot(cluster.admin)).status)
 
 
 @conversation
@@ -192,10 +193,10 @@ def test_a_write_error_of_sqlite_is_a_full_disk_only_if_a_probe_confirms_it(tmp_
 async def test_the_next_coordinator_waits_for_space(tmp_path, monkeypatch, caplog):
     with monkeypatch.context() as patch:
         patch.setattr(full_disk.tempfile, "TemporaryFile", no_space)
-        waiting = asyncio.ensure_future(wait_for_space("the next coordinator", tmp_path))
+        waiter = asyncio.ensure_future(wait_for_space("the next coordinator", tmp_path))
         await asyncio.sleep(0)
-        assert not waiting.done()
-    await waiting
+        assert not waiter.done()
+    await waiter
     assert f"waits for disk space: [Errno 28] No space left on device: '{tmp_path}'" in caplog.text
     assert list(tmp_path.iterdir()) == []
 
