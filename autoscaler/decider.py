@@ -47,6 +47,7 @@ from autoscaler.stages.guards import Floor, affordable, free_cores
 from autoscaler.stages.layer import LayerMachine
 from autoscaler.stages.partitioning import Reshaping, ladder, needed_bounds, obstacle, steps_to, substitute
 from autoscaler.stages.rates import Peaks, Rise
+from autoscaler.stages.shortage import Shortage, count_unplaced
 from autoscaler.stages.triggers import Scene
 from cluster.messages import MATCHER
 
@@ -59,9 +60,16 @@ PLACEMENTS = 50
 
 
 class Decider:
-    """Computes each layer's process count from cluster metrics and a scaling policy."""
+    """Computes each layer's process count from cluster metrics and a scaling policy.
 
-    def __init__(self, policy: ScalingPolicy, capacity: Capacity, forecast: Forecast) -> None:
+    Args:
+        grow: Whether nodes can be requested. Growth then always waits for capacity, and decisions report how much.
+    """
+
+    def __init__(self, policy: ScalingPolicy, capacity: Capacity, forecast: Forecast, *, grow: bool = False) -> None:
+        if grow:
+            guards = msgspec.structs.replace(policy.guards, require_placeable=True)
+            policy = msgspec.structs.replace(policy, guards=guards)
         self.policy = policy
         self.mode: str = policy.mode
         self.paused = policy.paused
@@ -79,12 +87,13 @@ class Decider:
         self._watches = {one.name: Watch(one) for one in policy.slo}
         peaks = Peaks(policy.guards.hold_peaks_s)
         layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
-        window_s = max(
+        self.scale_down_window_s = max(
             (one.behavior.scale_down.stabilization_window_s + one.downscale_delay_s for one in layers.values()),
             default=0.0,
         )
-        self._rise = Rise(window_s, policy.look_back_period_s)
+        self._rise = Rise(self.scale_down_window_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
+        self._shortage = Shortage(layers, policy, self._rise) if grow else None
         self._reshaping = None if policy.layers.matcher is None else Reshaping(policy.layers.matcher)
         self._periods = tuple((text, period_of(text)) for text in policy.guards.excluded_periods)
         self._zone = ZoneInfo(policy.timezone)
@@ -134,6 +143,8 @@ class Decider:
             for layer, machine in self._layers.items():
                 size = signals.sizes[layer]
                 machine.changed(now_s, size, size - self._sizes[layer])
+                if self._shortage is not None:
+                    self._shortage.changed(now_s, layer, size, size - self._sizes[layer])
         if changed or (self._moving and not signals.transition):
             self._settled_s = now_s
         self._sizes, self._moving = shape, signals.transition
@@ -177,9 +188,9 @@ class Decider:
         ahead = self._forecast.rate_ahead(now_s, horizon_s)
         floors = self._forecast.floors(clock_s, horizon_s)
         decisions: dict[str, LayerDecision] = {}
-        for layer in self._ordered():
-            against = self.effectiveness.against(now_s, self._settled_s, layer)
-            against = against or free_cores(self.policy.guards, signals.cores, scene)
+        limits = {layer: self.effectiveness.against(now_s, self._settled_s, layer) for layer in self._ordered()}
+        for layer, limit in limits.items():
+            against = limit or free_cores(self.policy.guards, signals.cores, scene)
             machine = self._layers[layer]
             one = machine.decide(now_s, scene, ahead, floors.get(layer), against)
             decisions[layer] = one = self._shaped(now_s, scene, bounds, one) if layer == MATCHER else one
@@ -190,6 +201,11 @@ class Decider:
         for layer, target in targets.items():
             if target > signals.sizes[layer] and self.mode == "auto":
                 self.effectiveness.begin(now_s, layer, targets if grid is None else targets | grid.sizes, scene)
+        period = excluded(self._periods, self._zone, clock_s)
+        unplaced = short_of_cores = 0
+        if self._shortage is not None:
+            unplaced = count_unplaced(decisions.values())
+            short_of_cores = self._shortage.of_cores(now_s, scene, ahead, floors, limits, decisions)
         notes, self._notes = tuple(self._notes), []
         return Decision(
             at_s=clock_s,
@@ -206,6 +222,9 @@ class Decider:
             cost_per_hour=cost_per_hour(self.policy.cost, signals.sizes),
             target_cost_per_hour=cost_per_hour(self.policy.cost, {**signals.sizes, **targets}),
             currency=self.policy.cost.currency,
+            unplaced=unplaced,
+            short_of_cores=short_of_cores,
+            excluded="" if period is None else f"excluded period {period}",
         )
 
     def _shaped(self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision) -> LayerDecision:

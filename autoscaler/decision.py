@@ -105,6 +105,12 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     cost_per_hour: float = 0.0
     target_cost_per_hour: float = 0.0
     currency: str = "EUR"
+    unplaced: int = 0
+    """With `ray.grow`, how many more processes the policy would start if the nodes had free CPUs to reserve."""
+    short_of_cores: int = 0
+    """With `ray.grow`, how many more processes the policy would start if the nodes' cores were less busy."""
+    excluded: str = ""
+    """The policy's excluded period in which the decision was made, or empty."""
 
     @property
     def grid(self) -> Grid | None:

@@ -13,6 +13,7 @@ import msgspec
 from autoscaler.controller import Controller, Entry
 from autoscaler.decision import Decision, LayerDecision, Stage
 from autoscaler.grid import HAIR
+from autoscaler.nodes import NodeDecision, NodePlanner
 
 
 def document(controller: Controller, count: int, timezone: str = "UTC") -> dict[str, Any]:
@@ -45,12 +46,35 @@ def text_of(explained: dict[str, Any]) -> str:
     for place, entry in enumerate(entries):
         whole = bool(entry.decision.targets or entry.decision.notes) or place == len(entries) - 1
         lines += ["", *_entry(entry, zone, whole)]
+    if "nodes" in explained:
+        lines += ["", *_nodes(explained["nodes"], zone)]
     return "\n".join(lines)
+
+
+def nodes_document(planner: NodePlanner, count: int) -> dict[str, Any]:
+    """Return the request to Ray and the last `count` decisions about nodes, for the `nodes` key of `document`."""
+    return {
+        "requested_processes": None if planner.demand is None else planner.demand.processes,
+        "decisions": msgspec.to_builtins(list(planner.decisions)[-count:] if count else []),
+    }
+
+
+def _nodes(nodes: dict[str, Any], zone: ZoneInfo) -> list[str]:
+    requested = nodes["requested_processes"]
+    lines = [f"nodes: Ray is asked for {'nothing yet' if requested is None else f'{requested} processes'}"]
+    for one in msgspec.convert(nodes["decisions"], list[NodeDecision]):
+        advised = " (advised)" if one.advised else ""
+        lines.append(f"{_time(one.at_s, zone)} {one.nodes} in service, {one.action}{advised}: {one.reason}")
+    return lines
+
+
+def _time(at_s: float, zone: ZoneInfo) -> str:
+    return datetime.fromtimestamp(at_s, zone).strftime("%Y-%m-%d %H:%M:%S")
 
 
 def _entry(entry: Entry, zone: ZoneInfo, whole: bool) -> list[str]:
     decision = entry.decision
-    at = datetime.fromtimestamp(decision.at_s, zone).strftime("%Y-%m-%d %H:%M:%S")
+    at = _time(decision.at_s, zone)
     since = "" if entry.repeats < 2 else f" (as for {decision.at_s - entry.since_s:.0f} s, {entry.repeats} times)"
     lines = [f"{at} {_result(entry)}{since}"]
     if not whole:
