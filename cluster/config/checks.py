@@ -50,6 +50,10 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         if key not in MAIN_PORTS:  # checked at the start, because `--port` can still change them
             yield key, reason
     yield from _wrong_listeners(config)
+    if config.ray.grow and config.ray.address is None:
+        yield ("ray.grow", "needs ray.address, because a local Ray instance cannot add nodes")
+    if config.ray.grow and config.autoscaler is None:
+        yield ("ray.grow", "needs a scaling policy; name its file in `autoscaler`")
     lanes = config.lanes
     if not lanes.port_numbers:
         yield ("lanes.ports", f"{lanes.ports!r} is not a range of ports, such as 7500-7599")

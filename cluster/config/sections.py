@@ -273,6 +273,8 @@ class RaySettings(Settings, frozen=True):
     spares: Idle processes, about 150 MB each, that speed up failover and scale-out by several seconds. With at least
     one, a standby coordinator runs too.
     start_timeout_s: Startup fails if it makes no progress for this long.
+    grow: true lets the autoscaler request nodes from Ray's autoscaler, and drain the nodes that it no longer needs. It
+    requires `address` and a scaling policy.
     """
 
     address: str | None = None
@@ -281,6 +283,7 @@ class RaySettings(Settings, frozen=True):
     lane_host: str | None = None
     spares: Annotated[int, Meta(ge=0, le=64)] = 0
     start_timeout_s: Positive = 120
+    grow: bool = False
 
 
 class LaneTls(Settings, frozen=True):
