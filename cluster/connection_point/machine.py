@@ -17,11 +17,11 @@ from collections.abc import Iterable
 
 from cluster.config import Config
 from cluster.connection_point.client_requests import ClientRequests
+from cluster.connection_point.clients.forwarded_clients import ForwardedClients
 from cluster.connection_point.clients.sdk_endpoint import SdkEndpoint
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.session_totals import SessionTotals
-from cluster.connection_point.mqtt.forwarded_clients import ForwardedClients
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts

@@ -1,7 +1,6 @@
 """The MQTT clients of a connection point. The protocol itself is in `cluster/mqtt/`.
 
 mqtt_clients          the endpoints of MQTT sockets
-forwarded_clients     clients whose persistent session is stored at another connection point
 mqtt_sessions         the packet identifiers and wills of persistent sessions
 detached_publishers   publishing for a client without its connection
 system_topics         the cluster's metrics for `$SYS`

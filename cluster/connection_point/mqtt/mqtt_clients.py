@@ -14,9 +14,9 @@ from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import SocketEndpoint
+from cluster.connection_point.clients.forwarded_clients import ForwardedClients, HomeChannel
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.connection_point.clients.turns import Turns
-from cluster.connection_point.mqtt.forwarded_clients import ForwardedClients, HomeChannel
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
