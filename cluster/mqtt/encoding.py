@@ -148,7 +148,8 @@ def _connack(packet: ConnackPacket, version: int) -> bytes:
             bytes((packet.session_present, packet.reason)) + write_properties(packet.properties, PacketType.CONNACK),
         )
     code = RETURN_CODES.get(packet.reason)
-    return b"" if code is None else bytes((0x20, 2, packet.session_present, code))
+    flags = packet.session_present and version > 3  # the byte is reserved in MQTT 3.1
+    return b"" if code is None else bytes((0x20, 2, flags, code))
 
 
 def _connect(packet: ConnectPacket) -> bytes:

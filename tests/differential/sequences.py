@@ -6,6 +6,7 @@ The code marks each allowed difference with "Allowed". docs/reference/mqtt-compa
 from __future__ import annotations
 
 import random
+from collections import Counter, defaultdict
 from contextlib import closing
 
 from msgspec.structs import replace
@@ -34,6 +35,8 @@ class Comparison:
         self._pairs, self._logins = {}, {}
         self._cleared, self._options = set(), {}
         self._history = []
+        self._transmitted = defaultdict(dict)
+        self._subscription_changes = Counter()
         self.messages = 0
 
     def step(self):
@@ -47,13 +50,32 @@ class Comparison:
         for broker in self._brokers:
             broker.settle()
         for one, (theirs, ours) in dict.fromkeys([*before, *self._pairs.items()]):
+            self._check_retransmissions(one, ours)
             expected = _normalised(theirs, request if one == name else None, one, is_mosquitto=True)
             actual = _normalised(ours, request if one == name else None, one, is_mosquitto=False)
             assert actual == expected, "\n".join([*self._history, f"{one} saw", f"{expected=}", f"{actual=}"])
             self.messages += len(actual["messages"])
 
+    def _check_retransmissions(self, name, client):
+        """Check that Kittiwake resends its own packets, in their order. Mosquitto's packets may have been different."""
+        transmitted, order = self._transmitted[name], []
+        for one in client.seen:
+            if not isinstance(one, PublishPacket) or not one.qos:
+                continue
+            now = client.version, self._subscription_changes[name]
+            if one.duplicate:
+                place, first, then = transmitted[one.packet_id]
+                order.append(place)
+                # Allowed: a retransmission follows the current subscriptions.
+                view = (lambda packet: packet) if then == now else _essentials
+                assert view(one) == view(replace(first, duplicate=True)), "\n".join(self._history)
+            else:
+                transmitted[one.packet_id] = (len(self._history), client.seen.index(one)), one, now
+        assert order == sorted(order), "\n".join(self._history)
+
     def _send(self, name, packet):
         self._history.append(f"{name}: {_brief(packet)}")
+        self._subscription_changes[name] += isinstance(packet, packets.SubscribePacket | packets.UnsubscribePacket)
         for client in self._pairs[name]:
             client.send(packet)
         return packet
@@ -68,7 +90,7 @@ class Comparison:
 
     def _connect(self, name):
         rng = self._rng
-        version, slot = rng.choice((4, 5)), rng.randrange(2)
+        version, slot = rng.choice((3, 4, 4, 5, 5, 5)), rng.randrange(2)
         login = packets.ConnectPacket(
             version=version,
             client_id=name,
@@ -159,21 +181,26 @@ def _normalised(client, request, name, *, is_mosquitto):
         messages.sort(key=lambda one: one.topic)  # Allowed: retained messages come in any order.
         if is_mosquitto and request.requests[0].no_local:  # Allowed: Mosquitto ignores No Local for retained messages.
             messages = [one for one in messages if not one.payload.startswith(name.encode())]
-    messages = _merged(messages, is_mosquitto=is_mosquitto)
+    # Retransmissions inherit the differences of the first transmission: its order, and the merging of copies.
+    resent = sorted((_without_subscription(one) for one in messages if one.duplicate), key=_essentials)
+    new = [one for one in messages if not one.duplicate]
+    messages = _merged(resent) + (_merged(new) if is_mosquitto else [_merged([one])[0] for one in new])
     return {"is_open": client.is_open, "replies": list(map(_brief, replies)), "messages": list(map(_brief, messages))}
 
 
-def _merged(messages, *, is_mosquitto):
-    """Allowed: overlapping subscriptions get one copy from Kittiwake, with the highest QoS and all identifiers.
+def _essentials(packet):
+    return packet.topic, packet.payload, packet.qos
 
-    Each SUBSCRIBE gets its own copy of a retained message. When resent, those copies look like Mosquitto's copies for
-    overlapping subscriptions, so they are merged for both brokers.
-    """
-    resent = {(one.topic, one.payload) for one in messages if one.retain and one.duplicate}
+
+def _without_subscription(packet):
+    return replace(packet, retain=False, properties=replace(packet.properties, subscription_identifier=()))
+
+
+def _merged(messages):
+    """Allowed: overlapping subscriptions get one copy from Kittiwake, with the highest QoS and all identifiers."""
     copies = {}
-    for place, one in enumerate(messages):
-        key = one.topic, one.payload
-        copies.setdefault(key if is_mosquitto or key in resent else place, []).append(one)
+    for one in messages:
+        copies.setdefault((one.topic, one.payload), []).append(one)
     merged = []
     for same in copies.values():
         identifiers = tuple(sorted(number for one in same for number in one.properties.subscription_identifier))
