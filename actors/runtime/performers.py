@@ -10,7 +10,7 @@ from cluster.messages import Instruction, Peer, Store
 class Supervisor(Protocol):
     """Starts and stops processes for the coordinator, and persists its state."""
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str) -> None:
         """Start a process in the background. A failed start is reported as a SpawnFailed event, and a later crash as a
         Died event.
         """

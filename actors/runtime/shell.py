@@ -400,9 +400,9 @@ class Shell:
                 self.output.perform(instruction)
             case Persist():
                 self._persist(instruction)
-            case Spawn(peer, incarnation, client_address):
+            case Spawn(peer, incarnation, client_address, node):
                 assert self.supervisor is not None, "only the coordinator starts processes"
-                self.supervisor.spawn(peer, incarnation, client_address)
+                self.supervisor.spawn(peer, incarnation, client_address, node)
             case Kill(peer, incarnation, host, pid):
                 assert self.supervisor is not None, "only the coordinator ends processes"
                 self.supervisor.kill(peer, incarnation, host, pid)

@@ -20,9 +20,10 @@ from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator
 from actors.storage.session_store import delete_sessions
 from actors.storage.store import CoordinatorStore, store_path
-from actors.supervision.processes import actor_options, cores_of_nodes, leave, node_address, node_id
+from actors.supervision.node_watch import NodeWatch
+from actors.supervision.processes import actor_options, cores_of_nodes, leave, list_nodes, node_address, node_id
 from actors.supervision.roles import RoleActor
-from actors.supervision.spares import Spares
+from actors.supervision.spare_pools import SparePools
 from actors.supervision.standby import Standby
 from actors.supervision.succession import Succession, wait_for_port
 from actors.supervision.supervisor import RaySupervisor
@@ -96,9 +97,13 @@ class ActiveCoordinator:
             await wait_for_port(host, port, PORT_S)
             if settings.metrics.enabled:
                 await wait_for_port(settings.metrics.host, settings.metrics.port, METRICS_PORT_S)
-        self._spares = Spares(
-            settings.ray.spares, incarnation, self._make_process, ray.kill, lambda: self._machine.calm, first
+        anywhere = settings.ray.spares if self._own else 0  # on an existing Ray cluster, each node has its own
+        self._spares = SparePools(
+            anywhere, incarnation, self._make_process, ray.kill, lambda: self._machine.calm, first
         )
+        self._nodes = NodeWatch(lambda: list_nodes(settings.ray.cpus_per_role), self._spares)
+        if not self._own:
+            self._machine.handle(await self._nodes.first_report())
         autoscaling = self._make_autoscaling()
         self._shell, address = await start_coordinator(
             self._machine,
@@ -111,6 +116,8 @@ class ActiveCoordinator:
             config=settings,
             more=lambda: iter(()) if autoscaling is None else autoscaling.series(),
         )
+        if not self._own:
+            self._nodes.begin(self._shell.dispatch, self._machine.spares_wanted)
         if autoscaling is not None:
             autoscaling.begin(self._shell)
         if running_on:
@@ -134,10 +141,11 @@ class ActiveCoordinator:
             delete_autoscaler_state(directory)
         return store
 
-    def _make_process(self, name: str) -> Any:
+    def _make_process(self, name: str, node: str) -> Any:
         """Create a Ray actor that can become a broker process of any layer. Blocking."""
         writes_output = self._settings.output.path is not None
-        return ray.remote(RoleActor).options(**actor_options(name, self._settings, self._own)).remote(writes_output)
+        options = actor_options(name, self._settings, self._own, on=node)
+        return ray.remote(RoleActor).options(**options).remote(writes_output)
 
     def _make_supervisor(
         self, store: CoordinatorStore, incarnation: int, shell: Shell, address: tuple[str, int]
@@ -210,6 +218,7 @@ class ActiveCoordinator:
             self._keeping.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._keeping
+        self._nodes.close()
         self._shell.perform(self._machine.stop())
         deadline = asyncio.get_running_loop().time() + GOODBYE_S
         while self._shell.held_bytes() and asyncio.get_running_loop().time() < deadline:

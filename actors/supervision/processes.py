@@ -15,6 +15,7 @@ from typing import Any
 import ray
 
 from cluster.config import Config
+from cluster.messages import Node
 
 log = logging.getLogger("kittiwake")
 
@@ -31,19 +32,20 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
 def actor_options(
-    name: str, config: Config, own: bool, *, max_restarts: int = 0, near: str | None = None
+    name: str, config: Config, own: bool, *, max_restarts: int = 0, near: str | None = None, on: str = ""
 ) -> dict[str, Any]:
     """Return the Ray options for one of the cluster's actors.
 
     Args:
         own: Whether Ray was started only for this cluster.
         near: The preferred node, used while it is alive. None uses the configured placement.
+        on: The only node on which the actor may run. Takes precedence over `near`.
     """
     strategy: Any = "SPREAD" if config.ray.placement == "spread" else "DEFAULT"
-    if near is not None:
+    if node := on or near:
         from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-        strategy = NodeAffinitySchedulingStrategy(near, soft=True)
+        strategy = NodeAffinitySchedulingStrategy(node, soft=not on)
     return {
         "name": name,
         "lifetime": "detached",
@@ -121,6 +123,25 @@ def cores_of_nodes() -> dict[str, float]:
         address = node["NodeManagerAddress"]
         cores[address] = cores.get(address, 0.0) + node["Resources"].get("CPU", 0.0)
     return cores
+
+
+def list_nodes(cpus_per_role: float) -> list[Node]:
+    """Return the live Ray nodes, without probe results. Blocking."""
+    from ray._private.state import available_resources_per_node
+
+    per_node: Any = available_resources_per_node  # untyped
+    available, own = per_node(), node_id()
+    return [
+        Node(
+            id=node["NodeID"],
+            address=node["NodeManagerAddress"],
+            port=node["NodeManagerPort"],
+            cpus=node["Resources"].get("CPU", 0.0),
+            free=int(available.get(node["NodeID"], node["Resources"]).get("CPU", 0.0) / cpus_per_role + 1e-6),
+            is_local=node["NodeID"] == own,
+        )
+        for node in _nodes_up()
+    ]
 
 
 def nodes_alive() -> set[str]:

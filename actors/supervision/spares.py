@@ -14,8 +14,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from concurrent.futures import Future
+from typing import Any, TypeVar
 
 REFILL_S = 0.5
 """Interval between checks whether the pool of spare processes may be refilled.
@@ -25,9 +27,13 @@ Refilling waits until the current recovery or scaling operation has ended.
 CALM_S = 30.0
 """Maximum delay before replacing a used spare process, even if the recovery or scaling is still running."""
 RETRY_S = 30.0
+UNREACHABLE_S = 0.2
+"""The pause before a request is repeated that did not reach Ray's head or an actor."""
 AT_ONCE = 2
 """Maximum number of spare processes starting at once. Each needs about one second of CPU time."""
 PREFIX = "spare-"
+
+T = TypeVar("T")
 
 log = logging.getLogger("kittiwake")
 
@@ -42,23 +48,26 @@ class Spares:
     """Maintains a pool of `count` idle, preloaded processes (spares) for recovery and scaling.
 
     Args:
-        incarnation: The coordinator's incarnation, used in the actor names.
+        incarnation: Makes the actor names unique, for example the coordinator's incarnation.
         make: Creates an actor with the given name. Blocking.
         kill: Kills an actor. Blocking.
         calm: Returns whether the cluster has its requested sizes and is neither scaling nor recovering.
+        node: The id of the Ray node that `make` creates actors on, which becomes part of their names; or "".
         first: Names and actors of the processes that the launcher started for the first slices.
     """
 
     def __init__(
         self,
         count: int,
-        incarnation: int,
+        incarnation: int | str,
         make: Callable[[str], Any],
         kill: Callable[[Any], None],
         calm: Callable[[], bool],
         first: Iterable[tuple[str, Any]] = (),
+        node: str = "",
     ) -> None:
         self._count = count
+        self._suffix = f"@{node}" if node else ""
         self._incarnation = incarnation
         self._make = make
         self._kill = kill
@@ -73,6 +82,19 @@ class Spares:
 
     def __len__(self) -> int:
         return len(self._spares)
+
+    @property
+    def warm(self) -> int:
+        """The number of spare processes that have finished loading."""
+        return sum(spare.warm for spare in self._spares.values())
+
+    def resize(self, count: int) -> None:
+        """Change the size of the pool. Surplus spares are killed, newest first; missing ones start once it is calm."""
+        if count > self._count:
+            self._fill_when_calm(asyncio.get_running_loop().time() + CALM_S)
+        self._count = count
+        for name in list(self._spares)[count:]:
+            self._run(self._end(self._spares.pop(name).actor))
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
         """Fill the pool of spare processes for the first time.
@@ -108,13 +130,12 @@ class Spares:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        for spare in self._spares.values():
-            await self._end(spare.actor)
-        self._spares.clear()
+        spares, self._spares = self._spares, {}
+        await asyncio.gather(*(self._end(spare.actor) for spare in spares.values()))
 
     async def _end(self, actor: Any) -> None:
         with contextlib.suppress(Exception):  # it may already be dead
-            await asyncio.to_thread(self._kill, actor)
+            await in_own_thread(self._kill, actor)
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -144,14 +165,20 @@ class Spares:
         starting = self._expected + sum(not spare.warm for spare in self._spares.values())
         missing = self._count - self._expected - len(self._spares)
         for _ in range(0 if self._closed else min(missing, AT_ONCE - starting)):
-            name = f"{PREFIX}{self._incarnation}-{self._next}"
+            name = f"{PREFIX}{self._incarnation}-{self._next}{self._suffix}"
             self._next += 1
             self._expected += 1
             self._run(self._start(name))
 
     async def _start(self, name: str) -> None:
+        def make() -> Any:
+            actor = self._make(name)
+            if self._closed:  # this task was cancelled, so nobody else knows the actor
+                self._kill(actor)
+            return actor
+
         try:
-            actor = await asyncio.to_thread(self._make, name)
+            actor = await in_own_thread(make)
         except Exception as error:
             self._failed(error)
             return
@@ -162,6 +189,9 @@ class Spares:
     async def _adopt(self, name: str, actor: Any) -> None:
         try:
             free = await call(actor.free)
+        except asyncio.CancelledError:
+            self._spares[name] = _Spare(actor)  # `close` kills it
+            raise
         except Exception as error:
             log.debug("spare %s of an earlier coordinator: %s", name, error)
             free = False
@@ -190,6 +220,42 @@ class Spares:
     def _failed(self, error: Exception, again_s: float = RETRY_S) -> None:
         log.warning("a spare has died or could not be started: %s", str(error).partition("\n")[0])
         self._later(again_s, self._fill)
+
+
+def node_of(name: str) -> str:
+    """Return the Ray node id in a spare's name, or "" if Ray has placed the spare."""
+    return name.partition("@")[2]
+
+
+async def in_own_thread(work: Callable[..., T], *arguments: Any) -> T:
+    """Run a blocking Ray call in a new thread.
+
+    Such a call can hang while a machine is silent. In a shared thread pool, a few of them would delay all others.
+    """
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work(*arguments))
+        except Exception as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(result)
+
+
+async def until_answered(request: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a request to Ray for as long as Ray's head or the actor is unreachable, which proves no death."""
+    while True:
+        try:
+            return await request()
+        except Exception as error:
+            from ray.exceptions import ActorUnavailableError, GetTimeoutError, RpcError
+
+            if not isinstance(error, ActorUnavailableError | GetTimeoutError | RpcError):
+                raise
+            await asyncio.sleep(UNREACHABLE_S)
 
 
 async def call(method: Any) -> Any:

@@ -19,7 +19,8 @@ from actors.runtime.shell import Shell
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.storage.store import CoordinatorStore
-from actors.supervision.spares import PREFIX, Spares, call
+from actors.supervision.spare_pools import SparePools
+from actors.supervision.spares import PREFIX, call, in_own_thread, until_answered
 from cluster.messages import Died, Loads, Peer, SpawnFailed
 
 STOP_S = 20.0
@@ -41,7 +42,7 @@ class RaySupervisor:
     """Starts, monitors and stops the broker processes as Ray actors, and persists the coordinator's state.
 
     Args:
-        make: Creates an actor with the given name. Blocking.
+        make: Creates an actor with the given name on the given Ray node, or on any node for "". Blocking.
         start: Calls an actor's `start` method.
         host: This process's host. Only processes on the same host can be killed by pid.
     """
@@ -50,10 +51,10 @@ class RaySupervisor:
         self,
         shell: Shell,
         store: CoordinatorStore,
-        make: Callable[[str], Any],
+        make: Callable[[str, str], Any],
         start: Callable[[Any, Peer, int, str], Coroutine[Any, Any, None]],
         host: str,
-        spares: Spares,
+        spares: SparePools,
     ) -> None:
         self._shell = shell
         self._host = host
@@ -70,21 +71,21 @@ class RaySupervisor:
         self.loaded = 0
         """A counter that increases whenever a starting process makes progress."""
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
-        """Start a broker process in the background, using a preloaded spare process if one is available."""
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str = "") -> None:
+        """Start a broker process on a Ray node in the background, using a spare process there if one is available."""
         if not self._closed:
             name = actor_name(peer, incarnation)
-            spare = self._take_spare(name)
-            making = self._run(asyncio.to_thread(self._make, name) if spare is None else _returned(spare))
+            spare = self._take_spare(name, node)
+            making = self._run(in_own_thread(self._make, name, node) if spare is None else _returned(spare))
             self._made[peer, incarnation] = making
             self._run(self._begin(peer, incarnation, client_address, making))
 
-    def _take_spare(self, name: str) -> Any | None:
+    def _take_spare(self, name: str, node: str) -> Any | None:
         """Assign a spare process to run the broker process `name`, and return its actor.
 
         Returns None if there is no spare, or if the disk is too full to record the assignment.
         """
-        spare = self._spares.take()
+        spare = self._spares.take(node)
         if spare is None:
             return None
         try:
@@ -93,7 +94,7 @@ class RaySupervisor:
             if not is_disk_full(error, self._shell.directory):
                 raise
             log.warning("%s starts without a spare, whose name cannot be recorded: %s", name, error)
-            self._run(asyncio.to_thread(_kill, spare[1]))
+            self._run(in_own_thread(_kill, spare[1]))
             return None
         return spare[1]
 
@@ -122,7 +123,7 @@ class RaySupervisor:
         Former spares that now run one of `processes` are excluded.
         """
         used = {self._store.called(actor_name(peer, incarnation)) for peer, incarnation in processes}
-        return await asyncio.to_thread(_unused, used)
+        return await until_answered(lambda: in_own_thread(_unused, used))
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
         """Durably save the coordinator's state and one entry of the scaling history."""
@@ -177,7 +178,8 @@ class RaySupervisor:
 
     async def _watch(self, peer: Peer, incarnation: int, actor: Awaitable[Any]) -> None:
         try:
-            await call((await actor).last)
+            last = (await actor).last
+            await until_answered(lambda: call(last))
         except Exception as error:
             if not self._closed:
                 reason = str(error).partition("\n")[0]
@@ -189,7 +191,8 @@ class RaySupervisor:
 
     def _found(self, peer: Peer, incarnation: int) -> Awaitable[Any]:
         name = actor_name(peer, incarnation)
-        return asyncio.to_thread(_find, self._store.called(name) or name)
+        recorded = self._store.called(name) or name
+        return until_answered(lambda: in_own_thread(_find, recorded))
 
     async def _end(self, peer: Peer, incarnation: int, *, patient: bool = True) -> None:
         making = self._made.pop((peer, incarnation), None)
@@ -202,7 +205,7 @@ class RaySupervisor:
             with contextlib.suppress(Exception):  # it may be dead or unresponsive
                 await asyncio.wait_for(call(actor.stop), STOP_S)
         with contextlib.suppress(Exception):
-            await asyncio.to_thread(_kill, actor)
+            await in_own_thread(_kill, actor)
 
 
 def _is_role(pid: int) -> bool:

@@ -520,12 +520,16 @@ class Timing(Settings, frozen=True):
     client_ping_ms: Interval between pings to an SDK client, which reconnects after three to four intervals of silence.
     It is at most `client_heartbeat_ms`. null uses that value, or 750 with `client_port.shared`.
     role_heartbeat_ms: Interval between a process's heartbeats to the coordinator.
-    role_lost_ms: A process that sends no heartbeat for this long is replaced.
+    role_lost_ms: A process that sends no heartbeat for this long is replaced. With `store.url`, the limit is at least
+    `machine_lost_ms`.
+    machine_lost_ms: If a machine of an existing Ray cluster does not answer for this long, all its processes are
+    replaced on the other machines. Without `store.url`, the limit is at least `role_lost_ms`.
     """
 
     client_heartbeat_ms: Positive = 10_000
     role_heartbeat_ms: Positive = 250
     role_lost_ms: Positive = 1_500
+    machine_lost_ms: Annotated[int, Meta(ge=2_000)] = 2_500
     client_ping_ms: Positive | None = None
 
 

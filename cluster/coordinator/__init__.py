@@ -3,6 +3,7 @@
     machine            the state machine: cluster states and event dispatch
     records            the state of each slice's process
     stored_state       the state stored on disk: view, target and operation history
+    nodes              which machines can run slices, and which are silent
     shared             the state that all components share
 
     target             the desired slots, and the next view towards them
@@ -11,6 +12,7 @@
     phases             phase timing
     lease              when a standby coordinator may take over
 
+    placement          chooses the machine for each slice, and the spares for each machine
     roster             starts and stops processes
     sessions           tracks where each client is logged in and where its durable session is stored
     logins             handles the connection points' session messages
@@ -21,6 +23,7 @@
     steps              runs view changes until the target is reached
     scaling            the `scale`, `plan` and `abort` requests
     repairs            restores the matcher grid after a failover
+    balancing          moves slices to a machine that was added or has come back
     recoveries         replaces dead slices
     arrivals           handles slices that join
     watcher            detects failures and timeouts

@@ -39,8 +39,9 @@ class Arrivals:
             self._expected = {member.peer for member in shared.view.members}
             for member in (*shared.view.members, *shared.stored.leaving):
                 serves = member.layer == CONNECTION_POINT
+                node = shared.stored.placed.get(member.incarnation, "")
                 shared.records[member.peer] = SliceRecord(
-                    member.incarnation, 0, connected=False, accepts_clients=serves
+                    member.incarnation, 0, node, connected=False, accepts_clients=serves
                 )
 
     def start(self, *, cold: bool) -> None:
@@ -64,7 +65,8 @@ class Arrivals:
         record = shared.records.get(peer)
         if record is None and shared.state in (State.RESUMING, State.SERVING):
             # This slice was started for a scaling operation before the coordinator crashed.
-            record = shared.records[peer] = SliceRecord(join.incarnation, shared.now_ms)
+            node = shared.stored.placed.get(join.incarnation, "")
+            record = shared.records[peer] = SliceRecord(join.incarnation, shared.now_ms, node)
             if shared.state is State.SERVING:
                 # Its view change has ended, and it may hold stale copies of subscriptions.
                 record.join = join
@@ -78,7 +80,7 @@ class Arrivals:
             return
         record.join = join
         record.heard_ms = shared.now_ms
-        record.connected = True
+        record.connected, record.is_starting = True, False
         if record.accepts_clients:
             self._roster.send_definitions(peer)
             self._roster.send_users(peer)  # it has clients, and may have missed an update

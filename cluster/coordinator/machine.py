@@ -30,12 +30,15 @@ import msgspec
 from cluster.config import Config
 from cluster.coordinator.arrivals import Arrivals
 from cluster.coordinator.attributes import AttributeQueries
+from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.logins import Logins
 from cluster.coordinator.measures import ClusterMeasures
 from cluster.coordinator.newcomers import Newcomers
+from cluster.coordinator.nodes import Machines
 from cluster.coordinator.operations import Operations
+from cluster.coordinator.placement import Placement
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
@@ -78,6 +81,7 @@ from cluster.messages import (
     LaneUp,
     Left,
     Loads,
+    Nodes,
     OperatorRequest,
     Peer,
     Rebuilt,
@@ -119,7 +123,8 @@ class Coordinator:
         shared = self._shared = SharedState(config, stored or StoredState())
         if awaits_users:
             shared.stored.users = None
-        roster = self._roster = Roster(shared)
+        placement = self._placement = Placement(shared, config)
+        roster = self._roster = Roster(shared, placement)
         queries = self._queries = Queries()
         self._logins = Logins(shared)
         self._attributes = AttributeQueries(shared)
@@ -135,8 +140,9 @@ class Coordinator:
         recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
         arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
         self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
+        self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
-        self._status = StatusDocument(shared, config.name, roster, operations, recoveries)
+        self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
         self.process: Mapping[str, int] | None = None
@@ -155,6 +161,14 @@ class Coordinator:
     def calm(self) -> bool:
         """Whether the cluster is serving, with no scaling, membership change or crash recovery in progress."""
         return self.state is State.SERVING and not self._measures.changing
+
+    @property
+    def machines(self) -> Machines:
+        return self._shared.machines
+
+    def spares_wanted(self) -> dict[str, int]:
+        """Return the number of spare processes that each machine should keep, by Ray node id."""
+        return self._placement.spares_wanted()
 
     def start(self) -> list[Instruction]:
         """Return the initial instructions, which start any broker processes that are not already running."""
@@ -177,6 +191,7 @@ class Coordinator:
                 self._arrivals.join(peer, join)
             case Received(peer, message) if peer in shared.records:
                 shared.records[peer].heard_ms = shared.now_ms
+                shared.machines.heard(shared.records[peer].node)
                 self._received(peer, message)
             case LaneUp(peer) | LaneDown(peer) if peer in shared.records:
                 self._watcher.lane(peer, up=isinstance(event, LaneUp))
@@ -186,9 +201,15 @@ class Coordinator:
                 self._watcher.loads()
             case Died(peer, incarnation, reason) if self._is(peer, incarnation):
                 self._watcher.died(peer, reason)
+            case Nodes(nodes):
+                shared.machines.report(nodes, {record.node for record in shared.records.values()})
             case Tick(now_ms):
                 self._watcher.tick(now_ms)
+                if shared.state is not State.STOPPING:
+                    self._roster.move_starts()
                 self._repairs.advance()
+                if self._balancing is not None:
+                    self._balancing.tick()
                 self._conditions.tick()
             case _:
                 pass

@@ -25,6 +25,10 @@ class SliceRecord:
     incarnation: int
     heard_ms: int
     """When the last message from this process arrived; initially, when its start was requested."""
+    node: str = ""
+    """The id of the Ray node on which the process was placed, or "" if the coordinator has not chosen one."""
+    is_starting: bool = False
+    """Whether this coordinator has requested the process's start, and the process has neither joined nor failed."""
     join: Join | None = None
     connected: bool = True
     view_sent: bool = False

@@ -192,6 +192,8 @@ class Recoveries:
             record = shared.records[peer]
             if record.join is None and shared.now_ms - record.heard_ms > limit_ms:
                 shared.out.append(Stop(peer, record.incarnation))
+                record.is_starting = False
+                shared.machines.suspect(record.node)
                 recovery.failed(peer, f"did not start within {limit_ms} ms")
         due = recovery.due()
         if due:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from cluster.coordinator.placement import Placement
 from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.shared import SharedState
 from cluster.messages import (
@@ -24,19 +25,45 @@ from cluster.messages import (
 class Roster:
     """Emits the instructions that start and stop broker processes, and lists the processes in `SharedState.records`."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, placement: Placement) -> None:
         self._shared = shared
+        self._placement = placement
 
     def spawn(self, peers: Sequence[Peer]) -> None:
         """Start these broker processes. Their incarnation numbers are persisted first, so that none is reused."""
         shared = self._shared
+        former = {peer: shared.records[peer].node for peer in peers if peer in shared.records}
         for peer in peers:
             shared.stored.incarnation += 1
-            shared.records[peer] = SliceRecord(shared.stored.incarnation, shared.now_ms)
+            shared.records[peer] = SliceRecord(shared.stored.incarnation, shared.now_ms, is_starting=True)
+        self._start(peers, former)
+
+    def _start(self, peers: Sequence[Peer], former: Mapping[Peer, str]) -> None:
+        """Place and start these processes. If no machine is usable, `move_starts` starts them later."""
+        shared = self._shared
+        for peer, node in self._placement.place(peers, former).items():
+            shared.records[peer].node = node
+        shared.stored.placed = {record.incarnation: record.node for record in shared.records.values() if record.node}
         shared.persist()
         for peer in peers:
-            address = shared.stored.client_addresses.get(peer.slot, "") if peer.layer == CONNECTION_POINT else ""
-            shared.out.append(Spawn(peer, shared.records[peer].incarnation, address))
+            record = shared.records[peer]
+            if record.node or not shared.machines.are_reported:
+                address = shared.stored.client_addresses.get(peer.slot, "") if peer.layer == CONNECTION_POINT else ""
+                shared.out.append(Spawn(peer, record.incarnation, address, record.node))
+
+    def move_starts(self) -> None:
+        """Start the processes that are waiting for a usable machine, or whose machine went down while they started."""
+        shared, machines = self._shared, self._shared.machines
+        if not machines.are_reported:
+            return
+        starting = {peer: record for peer, record in sorted(shared.records.items()) if record.is_starting}
+        if not starting or not machines.usable():
+            return
+        if waiting := [peer for peer, record in starting.items() if not record.node]:
+            self._start(waiting, {})
+        if stuck := [peer for peer, record in starting.items() if machines.is_down(record.node)]:
+            shared.out += [Stop(peer, starting[peer].incarnation) for peer in stuck]
+            self.spawn(stuck)
 
     def disconnect(self, member: Member) -> None:
         """Make the coordinator and all other processes close their links to this process."""

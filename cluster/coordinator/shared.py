@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cluster.config import Config
+from cluster.coordinator.nodes import Machines
 from cluster.coordinator.records import SliceRecord, State
 from cluster.coordinator.recovery import Recovery
 from cluster.coordinator.sessions import SessionRegistry
@@ -22,7 +23,11 @@ class SharedState:
     def __init__(self, config: Config, stored: StoredState) -> None:
         self.settings = config.transitions
         self.lost_ms = config.timing.role_lost_ms
+        if config.store.url is not None:
+            # The heartbeats of a slice cross a network, and a successor on another machine must be found first.
+            self.lost_ms = max(self.lost_ms, config.timing.machine_lost_ms)
         self.stored = stored
+        self.machines = Machines(config, stored)
         self.view = None if stored.view is None else view_of(stored.view)
         self.state = State.GATHERING if self.view is None else State.RESUMING
         self.records: dict[Peer, SliceRecord] = {}
@@ -57,8 +62,14 @@ class SharedState:
         return record.join is not None and (not record.connected or self.silent(record))
 
     def silent(self, record: SliceRecord) -> bool:
-        """Return whether a broker process has been silent for long enough to be considered dead."""
-        return self.now_ms - record.heard_ms > self.lost_ms
+        """Return whether a broker process, or its machine, has been silent for long enough to be considered dead.
+
+        While a machine is quiet its slices are not judged one by one, so that all of them die in the same instant.
+        """
+        silence_ms = self.machines.silence_ms(record)
+        if silence_ms is None:
+            return self.now_ms - record.heard_ms > self.lost_ms
+        return silence_ms > self.lost_ms or self.machines.is_silent(record.node)
 
     def persist(self, operation: Operation | None = None) -> None:
         """Persist the coordinator's state, and optionally a scaling operation, before any later instruction runs."""

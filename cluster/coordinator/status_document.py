@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from cluster.coordinator.operations import Operations
+from cluster.coordinator.placement import Placement
 from cluster.coordinator.records import SliceRecord, State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.recovery import Recovery
@@ -20,13 +21,20 @@ class StatusDocument:
     """Builds the status document from the coordinator's state."""
 
     def __init__(
-        self, shared: SharedState, name: str, roster: Roster, operations: Operations, recoveries: Recoveries
+        self,
+        shared: SharedState,
+        name: str,
+        roster: Roster,
+        operations: Operations,
+        recoveries: Recoveries,
+        placement: Placement,
     ) -> None:
         self._shared = shared
         self._name = name
         self._roster = roster
         self._operations = operations
         self._recoveries = recoveries
+        self._placement = placement
 
     def document(self, process: Mapping[str, int] | None, metrics_address: str) -> dict[str, object]:
         """Return the cluster status, with one row per process. The arguments describe the coordinator's own process."""
@@ -59,17 +67,42 @@ class StatusDocument:
             "metrics_address": metrics_address or None,
             "measures": of_cluster(pairs, () if view is None else view.partitions),
             "members": members,
+            "machines": self._machines(),
         }
         if process is not None:
             document["coordinator"] = dict(process)
         return document
 
+    def _machines(self) -> list[dict[str, object]]:
+        shared, machines = self._shared, self._shared.machines
+        wanted = self._placement.spares_wanted()
+        peers = [peer for peer, _ in self._roster.processes()]
+        rows: list[dict[str, object]] = []
+        for machine in sorted(machines.known.values(), key=lambda one: (one.address, one.id)):
+            state = "draining" if machines.is_draining(machine) else "up"
+            rows.append(
+                {
+                    "address": machine.address,
+                    "node": machine.id,
+                    "state": "silent" if machines.is_down(machine.id) else state,
+                    "cpus": machine.node.cpus,
+                    "coordinator": machine.node.is_local,
+                    "heard_ms_ago": shared.now_ms - machine.heard_ms,
+                    "slices": [str(peer) for peer in peers if shared.records[peer].node == machine.id],
+                    "spares": machine.spares,
+                    "spares_wanted": wanted.get(machine.id, 0),
+                }
+            )
+        return rows
+
     def _row(self, peer: Peer, record: SliceRecord) -> dict[str, object]:
         row: dict[str, object] = {"layer": peer.layer, "slot": peer.slot, "state": self._state(peer, record)}
         if peer.layer == MATCHER and self._shared.view is not None:
             row["partition"] = self._shared.view.partition_of(peer.slot)
+        machine = self._shared.machines.known.get(record.node)
         if record.join is not None:
             row |= {
+                "host": record.join.host if machine is None else machine.address,
                 "pid": record.join.pid,
                 "incarnation": record.join.incarnation,
                 "address": f"{record.join.host}:{record.join.port}",

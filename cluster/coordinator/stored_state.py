@@ -50,6 +50,10 @@ class StoredState(msgspec.Struct, array_like=True):
     """
     repair: tuple[int, int] | None = None
     """The numbers of matcher partitions and replicas to restore after a failover; None if none are missing."""
+    placed: dict[int, str] = {}
+    """The Ray node id of each slice's process, by incarnation."""
+    draining: list[str] = []
+    """The IP addresses or Ray node ids of the machines on which no process may start."""
 
     @property
     def target(self) -> Target:

@@ -1,6 +1,7 @@
 """Failure detection and timeouts.
 
 A slice is lost while it is unreachable, and dead once its supervisor reports so or it is silent for `role_lost_ms`.
+All slices of a machine that is silent for `machine_lost_ms` are dead at once (`nodes.py`).
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ class SliceWatcher:
             # The coordinator stalled, so the slices' heartbeats may still be unread.
             for record in shared.records.values():
                 record.heard_ms = min(record.heard_ms + stalled_ms, now_ms)
+        shared.machines.tick(now_ms, stalled_ms if stalled_ms > STALL_MS or not shared.now_ms else 0)
         shared.now_ms = now_ms
         if shared.transition is not None:
             shared.transition.now_ms = now_ms
@@ -67,6 +69,8 @@ class SliceWatcher:
         shared.out += self._queries.tick(now_ms)
         late = self._newcomers.overdue()
         if late:
+            for peer in late:
+                shared.machines.suspect(shared.records[peer].node)
             names = ", ".join(map(str, late))
             self._steps.abort(f"{names}: did not start within {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
@@ -93,6 +97,8 @@ class SliceWatcher:
         A replacement for a dead process is retried. Otherwise the scaling operation is aborted.
         """
         shared = self._shared
+        shared.records[peer].is_starting = False
+        shared.machines.suspect(shared.records[peer].node)
         if shared.recovery is not None and peer in shared.recovery.replaced:
             shared.recovery.failed(peer, reason)
         elif shared.state is State.SERVING:
@@ -126,6 +132,12 @@ class SliceWatcher:
         ]
         if silent:
             names = ", ".join(map(str, silent))
-            self._recoveries.replace(silent, f"{names} lost: no heartbeat for {shared.lost_ms} ms")
+            nodes = {shared.records[peer].node for peer in silent}
+            machines = shared.machines
+            lost = ", ".join(sorted(machines.known[node].address for node in nodes if machines.is_silent(node)))
+            for node in nodes:
+                machines.suspect(node)
+            reason = f"no answer from {lost} for {machines.lost_ms}" if lost else f"no heartbeat for {shared.lost_ms}"
+            self._recoveries.replace(silent, f"{names} lost: {reason} ms")
         if shared.recovery is None:
             self._steps.watch()

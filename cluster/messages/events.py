@@ -204,6 +204,30 @@ class Loads(NamedTuple):
     incarnation: int
 
 
+class Node(NamedTuple):
+    """A machine that Ray lists as alive."""
+
+    id: str
+    address: str
+    port: int
+    """The port of the node's raylet, which probes connect to."""
+    cpus: float
+    free: int
+    """The number of further processes that the node's unreserved CPUs allow."""
+    is_local: bool = False
+    """Whether the coordinator runs on this node."""
+    spares: int = 0
+    """The number of fully loaded spare processes on the node."""
+    answered: bool | None = None
+    """Whether the node accepted (True) or refused (False) a probe since the last report. None means no answer."""
+
+
+class Nodes(NamedTuple):
+    """All live nodes of an existing Ray cluster. Reported to the coordinator several times a second."""
+
+    nodes: list[Node]
+
+
 Event = (
     Received
     | LaneUp
@@ -219,6 +243,7 @@ Event = (
     | OutputState
     | SpawnFailed
     | Loads
+    | Nodes
     | ClientConnected
     | HandshakeFailed
     | Authenticated

@@ -115,6 +115,8 @@ class Spawn(NamedTuple):
 
     The format is `host:port`, then a space and the MQTT address if there was one. Empty allows any address.
     """
+    node: str = ""
+    """The id of the Ray node on which the process must run. Empty leaves the choice to Ray."""
 
 
 class Stop(NamedTuple):

@@ -79,6 +79,9 @@ class Control:
         self.now_ms = START_MS
         self._memory: bytes | None = None
         self._entries: dict[int, bytes] = {}
+        self.start()
+
+    def start(self) -> None:
         self._sort(self.machine.start())
         self.feed(Tick(self.now_ms))
 

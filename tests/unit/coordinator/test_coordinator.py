@@ -230,6 +230,7 @@ def test_the_status_tells_what_is_known() -> None:
         "sessions": 0,
     }
     assert rows(machine)["matcher 0"] == {
+        "host": "host",
         "layer": MATCHER,
         "slot": 0,
         "partition": 0,

@@ -116,7 +116,7 @@ class Sockets:
 
     # As `actors.runtime.performers.Supervisor`:
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str = "") -> None:
+    def spawn(self, peer: Peer, incarnation: int, client_address: str = "", node: str = "") -> None:
         self._do(self._start_role(peer, incarnation, client_address))
 
     def stop(self, peer: Peer, incarnation: int) -> None:
@@ -629,7 +629,7 @@ class Recorder:
         self.asked: list[tuple[str, Any]] = []
         self.full = False
 
-    def spawn(self, peer: Peer, incarnation: int, client_address: str) -> None:
+    def spawn(self, peer: Peer, incarnation: int, client_address: str, node: str) -> None:
         self.asked.append(("spawn", (peer, incarnation, client_address)))
 
     def stop(self, peer: Peer, incarnation: int) -> None:

@@ -212,8 +212,10 @@ async def test_a_spare_whose_name_cannot_be_recorded_gives_way_to_a_new_process(
 
     begun, killed = [], []
     monkeypatch.setattr("actors.supervision.supervisor._kill", killed.append)
-    spares = SimpleNamespace(take=lambda: ("spare-1", "the spare"))
-    supervisor = RaySupervisor(SimpleNamespace(directory=None), SimpleNamespace(call=call), str, start, "", spares)
+    spares = SimpleNamespace(take=lambda node: ("spare-1", "the spare"))
+    supervisor = RaySupervisor(
+        SimpleNamespace(directory=None), SimpleNamespace(call=call), "{}{}".format, start, "", spares
+    )
     supervisor.spawn(Peer(MATCHER, 0), 2, "")
     await until(lambda: begun and killed)
     assert (begun, killed) == (["matcher-0-2"], ["the spare"])

@@ -13,7 +13,7 @@ import pytest
 
 from actors.storage.store import CoordinatorStore
 from actors.supervision import supervisor as module
-from actors.supervision.spares import Spares
+from actors.supervision.spare_pools import SparePools
 from actors.supervision.supervisor import RaySupervisor
 from cluster.messages import MATCHER, Died, Event, Loads, Peer, SpawnFailed
 from tests.unit.conversation import conversation
@@ -66,14 +66,19 @@ class Bench:
         monkeypatch.setattr(module, "_is_role", lambda pid: pid == 77)
         monkeypatch.setattr(os, "kill", lambda pid, number: self.signals.append((pid, number)))
         self.supervisor = RaySupervisor(
-            self, self.store, self._make, self._start, HERE, Spares(0, 1, self._make, self.killed.append, lambda: True)
+            self,
+            self.store,
+            self._make,
+            self._start,
+            HERE,
+            SparePools(0, 1, self._make, self.killed.append, lambda: True),
         )  # type: ignore[arg-type]
 
     def dispatch(self, event: Event) -> None:
         """Record an event in place of the coordinator's shell."""
         self.told.append(event)
 
-    def _make(self, name: str) -> Any:
+    def _make(self, name: str, node: str) -> Any:
         if self.making is not None:
             raise self.making
         return self._on_loop(lambda: self.actors.setdefault(name, Actor()))

@@ -1,0 +1,93 @@
+"""One pool of spare processes for each machine, so that a slice can take over a spare where it is placed.
+
+The pools are independent: a machine that has gone silent holds up no other machine's spares.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from actors.supervision.spares import Spares, node_of
+
+CLOSE_S = 5.0
+"""How long a stopping cluster waits for Ray to confirm that the spares are killed."""
+
+
+class SparePools:
+    """The pools of spare processes by Ray node id. The id "" stands for any node.
+
+    Args:
+        count: The size of the pool for any node. Pools for particular nodes are sized by `resize`.
+        make: Creates an actor with the given name on the given node. Blocking.
+
+    The other arguments are those of `Spares`.
+    """
+
+    def __init__(
+        self,
+        count: int,
+        incarnation: int,
+        make: Callable[[str, str], Any],
+        kill: Callable[[Any], None],
+        calm: Callable[[], bool],
+        first: Iterable[tuple[str, Any]] = (),
+    ) -> None:
+        self._created = 0
+
+        def new_pool(node: str, count: int) -> Spares:
+            self._created += 1  # a node's next pool must not reuse the names of spares that became slices
+            tag = f"{incarnation}.{self._created}"
+            return Spares(count, tag, lambda name: make(name, node), kill, calm, node=node)
+
+        self._new_pool = new_pool
+        self._anywhere = Spares(count, incarnation, lambda name: make(name, ""), kill, calm, first)
+        self._pools: dict[str, Spares] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+        self._is_open = False
+
+    def __len__(self) -> int:
+        return len(self._anywhere) + sum(map(len, self._pools.values()))
+
+    def on(self, node: str) -> int:
+        """Return the number of fully loaded spares on a node."""
+        return self._pools[node].warm if node in self._pools else 0
+
+    def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
+        """Adopt the spares that the previous coordinator left behind, and allow the pools to be filled."""
+        by_node: dict[str, list[tuple[str, Any]]] = {}
+        for name, actor in found:
+            by_node.setdefault(node_of(name), []).append((name, actor))
+        self._anywhere.begin(by_node.pop("", []))
+        for node, spares in by_node.items():
+            self._pools[node] = self._new_pool(node, len(spares))
+            self._pools[node].begin(spares)
+        self._is_open = True
+
+    def resize(self, wanted: Mapping[str, int]) -> None:
+        """Keep this many spares on each node, and kill the spares on all other nodes."""
+        if not self._is_open:
+            return
+        for node in self._pools.keys() - wanted.keys():
+            self._close(self._pools.pop(node))
+        for node, count in wanted.items():
+            if node not in self._pools:
+                self._pools[node] = self._new_pool(node, 0)
+            self._pools[node].resize(count)
+
+    def take(self, node: str) -> tuple[str, Any] | None:
+        """Take a spare on this node, and return its name and actor; None if the node has none."""
+        pool = self._pools.get(node) if node else self._anywhere
+        return None if pool is None else pool.take()
+
+    async def close(self) -> None:
+        self.resize({})
+        self._is_open = False
+        self._close(self._anywhere)
+        await asyncio.wait(self._closing, timeout=CLOSE_S)
+
+    def _close(self, pool: Spares) -> None:
+        task = asyncio.get_running_loop().create_task(pool.close())
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)

@@ -1,0 +1,181 @@
+"""Tracks which machines (Ray nodes) can run slices, and which of them have gone silent.
+
+Ray lists the nodes, but needs 15 seconds or more to declare one dead. The shell therefore probes each node several
+times a second, and reports the results in a Nodes event. Any message from a slice also counts for the slice's machine.
+
+    answering   heard from recently; only such a machine gets new processes
+    quiet       not heard from recently, or its node refuses connections; its slices are still members
+    silent      not heard from for `timing.machine_lost_ms`; all its slices are dead
+
+Time during which the coordinator itself is stalled or cut off does not count as silence. With a store, the shell pauses
+the coordinator's clock while the store does not answer. Without one, a coordinator that hears none of two or more other
+machines assumes that it is the one that is cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from cluster.config import Config
+from cluster.coordinator.records import SliceRecord
+from cluster.coordinator.stored_state import StoredState
+from cluster.messages import Node
+
+QUIET_SHARE, ISOLATED_SHARE = 0.4, 0.7
+"""The shares of `timing.machine_lost_ms` after which a machine is quiet, and the coordinator counts as cut off."""
+SUSPECT_MS = 30_000
+"""How long other machines are preferred after a process on a machine has hung or failed to start."""
+
+
+@dataclass(slots=True)
+class Machine:
+    """The coordinator's record of one Ray node."""
+
+    node: Node
+    """The shell's latest report."""
+    heard_ms: int
+    """When the node or one of its slices last answered; initially, when the node was first listed."""
+    has_answered: bool = False
+    """Whether the node has accepted a probe since it was listed or last refused one."""
+    is_listed: bool = True
+    """False once Ray has declared the node dead."""
+    is_silent: bool = False
+    excused_ms: int = 0
+    """Silence before this time does not count against the machine's slices."""
+    suspect_until_ms: int = 0
+    spares: int = 0
+    """The spare processes on the machine that no start has been assigned to."""
+    free: int = 0
+    """The number of further slices that fit on the machine, including `spares`."""
+
+    @property
+    def id(self) -> str:
+        return self.node.id
+
+    @property
+    def address(self) -> str:
+        return self.node.address
+
+
+class Machines:
+    """The machines of the Ray cluster. Empty if Kittiwake has started a private Ray instance."""
+
+    def __init__(self, config: Config, stored: StoredState) -> None:
+        self._stored = stored
+        self._has_store = config.store.url is not None
+        self.lost_ms = max(config.timing.machine_lost_ms, 0 if self._has_store else config.timing.role_lost_ms)
+        self.known: dict[str, Machine] = {}
+        """The machines by Ray node id. Several nodes can have the same address."""
+        self._now_ms = 0
+        self._isolated_ms = 0  # when the coordinator last seemed to be cut off
+        self.are_reported = False
+        """Whether the shell reports nodes. If not, Ray places the processes."""
+
+    def report(self, nodes: Sequence[Node], occupied: set[str]) -> None:
+        """Record the live Ray nodes and their probe results.
+
+        Args:
+            occupied: The ids of the nodes that have slices. Such a node stays known after Ray has declared it dead.
+        """
+        self.are_reported = True
+        listed = {node.id for node in nodes}
+        for machine in list(self.known.values()):
+            machine.is_listed = machine.id in listed
+            if not machine.is_listed and machine.id not in occupied:
+                del self.known[machine.id]
+        for node in nodes:
+            machine = self.known.setdefault(node.id, Machine(node, self._now_ms))
+            machine.node, machine.spares, machine.free = node, node.spares, node.free + node.spares
+            if node.answered is not None:
+                machine.has_answered = node.answered
+            if node.answered:
+                self.heard(node.id)
+
+    def heard(self, node: str) -> None:
+        """Record a sign of life from a machine."""
+        machine = self.known.get(node)
+        if machine is None:
+            return
+        gap_ms = self._now_ms - machine.heard_ms
+        if gap_ms > QUIET_SHARE * self.lost_ms:
+            # After a network outage, TCP's backoff can delay a slice's heartbeats by the length of the outage.
+            machine.excused_ms = self._now_ms + min(gap_ms, self.lost_ms)
+        if machine.is_silent:
+            machine.suspect_until_ms = 0  # the outage explains the earlier failures
+        machine.heard_ms, machine.is_silent = self._now_ms, False
+
+    def presume_silent(self, node: str) -> None:
+        """Shorten the wait for a machine that has not answered yet, and whose coordinator has let its lease expire."""
+        machine = self.known.get(node)
+        if machine is not None and not machine.has_answered:
+            machine.heard_ms = self._now_ms - int((1 - QUIET_SHARE) * self.lost_ms)
+
+    def suspect(self, node: str) -> None:
+        """Prefer other machines for a while, because a process on this machine has hung or failed to start."""
+        if node in self.known:
+            self.known[node].suspect_until_ms = self._now_ms + SUSPECT_MS
+
+    def tick(self, now_ms: int, stalled_ms: int) -> None:
+        """Advance the clock, and mark the machines that have been silent for too long.
+
+        Args:
+            stalled_ms: How long the coordinator itself has not been running, or 0.
+        """
+        self._now_ms = now_ms
+        for machine in self.known.values():
+            machine.heard_ms = min(machine.heard_ms + stalled_ms, now_ms)
+        if self._is_isolated():
+            self._isolated_ms = now_ms
+        for machine in self.known.values():
+            if now_ms - machine.heard_ms > self.lost_ms and (
+                not self._isolated_ms or now_ms - self._isolated_ms > self.lost_ms
+            ):
+                machine.is_silent = True
+
+    def _is_quiet(self, machine: Machine) -> bool:
+        return self._now_ms - machine.heard_ms > QUIET_SHARE * self.lost_ms
+
+    def _is_isolated(self) -> bool:
+        """Return whether the coordinator of a cluster without a store seems to be cut off from the other machines."""
+        if self._has_store:
+            return False
+        others = [one.heard_ms for one in self.known.values() if not one.node.is_local and not one.is_silent]
+        return len(others) > 1 and self._now_ms - max(others) > ISOLATED_SHARE * self.lost_ms
+
+    def silence_ms(self, record: SliceRecord) -> int | None:
+        """Return how long a slice has been silent while its machine answered, or None if the machine is unknown."""
+        machine = self.known.get(record.node)
+        if machine is None or not machine.is_listed:
+            return None
+        return machine.heard_ms - max(record.heard_ms, machine.excused_ms)
+
+    def is_silent(self, node: str) -> bool:
+        return node in self.known and self.known[node].is_silent
+
+    def is_down(self, node: str) -> bool:
+        """Return whether a start on this machine cannot succeed: the machine is silent, or its Ray node has ended."""
+        machine = self.known.get(node)
+        if machine is None:
+            return bool(node and self.known)
+        return machine.is_silent or not machine.is_listed or not machine.has_answered
+
+    def is_draining(self, machine: Machine) -> bool:
+        return machine.id in self._stored.draining or machine.address in self._stored.draining
+
+    def named(self, name: str) -> list[Machine]:
+        """Return the machines with this IP address or Ray node id."""
+        return [machine for machine in self.known.values() if name in (machine.id, machine.address)]
+
+    def workers(self) -> list[Machine]:
+        """Return the machines that Ray lists and that have CPUs, ordered by address."""
+        found = [machine for machine in self.known.values() if machine.is_listed and machine.node.cpus > 0]
+        return sorted(found, key=lambda machine: (machine.address, machine.id))
+
+    def eligible(self) -> list[Machine]:
+        """Return the machines that should have slices and spares, including those that are only briefly quiet."""
+        return [one for one in self.workers() if not self.is_down(one.id) and not self.is_draining(one)]
+
+    def usable(self) -> list[Machine]:
+        """Return the machines on which a process may start now."""
+        return [machine for machine in self.eligible() if not self._is_quiet(machine)]

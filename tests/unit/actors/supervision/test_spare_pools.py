@@ -1,0 +1,69 @@
+"""Spare processes per machine, and the probes that report the machines, with Ray mocked."""
+
+import asyncio
+import socket
+import threading
+
+from actors.supervision import node_watch, spares
+from actors.supervision.node_watch import NodeWatch
+from actors.supervision.spare_pools import SparePools
+from actors.supervision.spares import node_of
+from cluster.messages import Node
+from tests.unit.actors.supervision.test_spares import Actor, Ray, _until
+from tests.unit.conversation import conversation
+
+
+def pools_of(ray, kill=None):
+    return SparePools(0, 1, lambda name, node: ray.make(name), kill or ray.killed.append, lambda: True)
+
+
+@conversation
+async def test_each_machine_keeps_its_own_spares(monkeypatch):
+    monkeypatch.setattr(spares, "REFILL_S", 0.0)
+    ray = Ray()
+    pools = pools_of(ray)
+    left = Actor()
+    pools.begin([("spare-0-1@b", left)])
+    pools.resize({"a": 2, "b": 1})
+    await _until(lambda: (pools.on("a"), pools.on("b")) == (2, 1))
+    assert [node_of(name) for name in ray.made] == ["a", "a"]
+    assert pools.take("c") is None
+    pools.resize({"a": 1})
+    assert pools.take("b") is None
+    await _until(lambda: len(ray.killed) == 2)
+    assert left in ray.killed
+    pools.resize({"a": 1, "b": 1})
+    await _until(lambda: pools.on("b") == 1)
+    assert node_of(pools.take("b")[0]) == "b"
+    assert len(set(ray.made)) == len(ray.made)
+    await pools.close()
+
+
+@conversation
+async def test_kills_that_hang_on_a_silent_machine_delay_no_start(monkeypatch):
+    monkeypatch.setattr(spares, "REFILL_S", 0.0)
+    ray, answers = Ray(), threading.Event()
+    pools = pools_of(ray, lambda actor: answers.wait())
+    pools.begin([(f"spare-0-{number}@b", Actor()) for number in range(40)])
+    await _until(lambda: pools.on("b") == 40)
+    pools.resize({"a": 1})
+    await _until(lambda: pools.on("a") == 1)
+    answers.set()
+    await pools.close()
+
+
+@conversation
+async def test_probes_distinguish_a_running_node_from_one_that_has_ended(monkeypatch):
+    monkeypatch.setattr(node_watch, "PROBE_S", 0.01)
+    with socket.create_server(("127.0.0.1", 0), backlog=4096) as running, socket.socket() as ended:
+        ended.bind(("127.0.0.1", 0))
+        nodes = [Node(name, *one.getsockname(), 1, 1) for name, one in (("a", running), ("b", ended))]
+        watch = NodeWatch(lambda: nodes, pools_of(Ray()))
+        reports = asyncio.Queue()
+        reports.put_nowait(await watch.first_report())
+        watch.begin(reports.put_nowait, dict)
+        answers = {}
+        while len(answers) < 2:
+            answers |= {node.id: node.answered for node in (await reports.get()).nodes if node.answered is not None}
+        watch.close()
+    assert answers == {"a": True, "b": False}

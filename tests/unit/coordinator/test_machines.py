@@ -1,0 +1,250 @@
+"""The coordinator on several machines: placement, silent machines, spares and rebalancing."""
+
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.config import RaySettings, StoreSettings
+from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.stored_state import decode_state
+from cluster.messages import CONNECTION_POINT, MATCHER, Kill, Node, Nodes, Peer, Spawn, SpawnFailed, Stop, Tick
+from tests.unit.control import Control, layers
+
+CP0 = Peer(CONNECTION_POINT, 0)
+
+
+class Site(Control):
+    """A coordinator on machine "a" of a Ray cluster whose head has no CPUs. Ray never declares a node dead."""
+
+    def __init__(self, names="abc", *, store=True, ray=None, **sizes):
+        self.names = list(names)
+        self.cut = set()
+        self.refusing = set()
+        self.full = set()
+        self.spares = Counter()
+        self.nodes = {}
+        config = layers(**({"connection_points": 2, "matchers": 2} | sizes))
+        url = "postgresql:///test" if store else None
+        super().__init__(replace(config, store=StoreSettings(url=url), ray=ray or RaySettings()))
+        self.serve()
+
+    def start(self):
+        self.report()
+        super().start()
+
+    def report(self):
+        def node(name):
+            answered = None if name in self.cut else name not in self.refusing
+            cpus, free = 4 * (name != "head"), 40 * (name not in self.full)
+            return Node(name, f"ip-{name}", 1, cpus, free, name == "a", self.spares[name], answered)
+
+        self.feed(Nodes([node(name) for name in ("head", *self.names)]))
+
+    def _sort(self, out):
+        self.nodes |= {one.peer: one.node for one in out if isinstance(one, Spawn)}
+        self.silent = {peer for peer, node in self.nodes.items() if node in self.cut | self.refusing}
+        super()._sort(out)
+
+    def pass_ms(self, milliseconds, *, beating=True):
+        for _ in range(0, milliseconds, 50):
+            self.report()
+            super().pass_ms(50, beating=beating)
+
+    def run_ms(self, milliseconds):
+        for _ in range(0, milliseconds, 250):
+            self.pass_ms(250)
+            while self.answer():
+                pass
+
+    def on(self, name):
+        return sorted(peer for peer in self.running if self.nodes[peer] == name)
+
+    def of(self, layer):
+        return [self.nodes[peer] for peer in sorted(self.running) if peer.layer == layer]
+
+    def taken(self, kind):
+        return [one for one in self.take() if isinstance(one, kind)]
+
+    def states(self):
+        return {row["node"]: row["state"] for row in self.machine.status()["machines"]}
+
+
+def test_layers_spread_over_the_machines_and_avoid_the_head():
+    site = Site(connection_points=3, matchers=3)
+    assert sorted(site.of(CONNECTION_POINT)) == sorted(site.of(MATCHER)) == list("abc")
+    assert sorted(len(site.on(name)) for name in "abc") == [2, 3, 3]
+    status = site.machine.status()
+    assert {row["host"] for row in status["members"]} == {"ip-a", "ip-b", "ip-c"}
+    assert [row["slices"] for row in status["machines"] if row["node"] == "head"] == [[]]
+
+
+def test_the_copies_of_a_partition_are_on_different_machines_also_after_replace():
+    site = Site("ab", matcher_copies=2)
+    for slot in (None, 0, 3, 1):
+        if slot is not None:
+            site.ask("scale", replace=[[MATCHER, slot]])
+            site.settle()
+        rows = [row for row in site.machine.status()["members"] if row["layer"] == MATCHER]
+        assert len({(row["partition"], row["host"]) for row in rows}) == len(rows) == 4
+
+
+def test_pack_keeps_the_slices_together():
+    assert len(set(Site(ray=RaySettings(placement="pack")).nodes.values())) == 1
+
+
+@pytest.mark.parametrize("why", ["full", "draining", "quiet"])
+def test_a_new_slice_avoids_a_machine_that_cannot_take_it(why):
+    site = Site("ab", store=False)
+    site.names.append("c")
+    site.pass_ms(50)
+    if why == "draining":
+        site.machine._shared.stored.draining = ["ip-c"]
+    else:
+        (site.full if why == "full" else site.cut).add("c")
+    site.pass_ms(1100)
+    site.ask("scale", matchers=3)
+    assert site.nodes[Peer(MATCHER, 2)] != "c"
+
+
+@pytest.mark.parametrize("store", [True, False])
+def test_all_slices_of_a_silent_machine_die_at_once_and_start_elsewhere(store):
+    site = Site(store=store)
+    lost = site.on("b")
+    site.cut.add("b")
+    site.pass_ms(2400)
+    assert not site.taken(Kill)
+    site.pass_ms(150)
+    assert [one.peer for one in site.taken(Kill)] == lost
+    site.settle()
+    status = site.machine.status()
+    assert (status["recovered"], status["state"], site.on("b")) == (1, "serving", [])
+    assert site.states() == {"head": "up", "a": "up", "b": "silent", "c": "up"}
+    assert sorted(site.of(CONNECTION_POINT)) == ["a", "c"]
+
+
+def test_a_hung_slice_on_a_machine_that_answers_dies_alone():
+    site = Site(store=False)
+    for _ in range(40):
+        site.report()
+        site.silent = {CP0}
+        Control.pass_ms(site, 50)
+    assert [one.peer for one in site.taken(Kill)] == [CP0]
+
+
+def test_a_crashed_connection_point_stays_on_its_machine():
+    site = Site(store=False)
+    home = site.nodes[CP0]
+    site.spares.update(set("abc") - {home})
+    site.report()
+    site.die(CP0)
+    assert site.nodes[CP0] == home
+
+
+def test_a_stall_of_the_coordinator_kills_nobody():
+    site = Site()
+    site.now_ms += 60_000
+    site.feed(Tick(site.now_ms))
+    site.pass_ms(3000)
+    assert not site.taken(Kill)
+
+
+def test_a_coordinator_that_is_cut_off_kills_nobody_and_waits_for_late_heartbeats():
+    site = Site(store=False)
+    site.cut = {"head", "b", "c"}
+    site.pass_ms(6000)
+    site.cut = {"c"}
+    for _ in range(40):  # the probes are answered, but TCP has not yet resent the heartbeats
+        site.report()
+        site.silent = {*site.on("b"), *site.on("c")}
+        Control.pass_ms(site, 50)
+    site.cut = set()
+    site.pass_ms(3000)
+    assert not site.taken(Kill)
+
+
+@pytest.mark.parametrize("fault", ["cut", "refusing"])
+def test_a_start_on_a_machine_that_goes_down_is_tried_elsewhere(fault):
+    site = Site("ab")
+    site.names.append("c")
+    site.pass_ms(50)
+    number = site.ask("scale", matchers=3)["operation"]
+    (first,) = site.taken(Spawn)
+    assert first.node == "c"
+    getattr(site, fault).add("c")
+    site.pass_ms(2600)
+    assert Stop(first.peer, first.incarnation) in site.said
+    site.settle()
+    assert site.machine.operation(number).state == "done"
+    assert site.on("c") == []
+
+
+def test_a_failed_start_is_retried_on_another_machine():
+    site = Site()
+    matcher = Peer(MATCHER, 0)
+    site.die(matcher)
+    first = site.nodes[matcher]
+    site.pending = [one for one in site.pending if one.peer != matcher]
+    site.feed(SpawnFailed(matcher, site.running.pop(matcher), "no such directory"))
+    site.run_ms(1000)
+    assert site.machine.calm
+    assert site.nodes[matcher] != first
+
+
+def test_a_start_waits_until_a_machine_is_usable():
+    site = Site("a")
+    site.machine._shared.stored.draining = ["a"]
+    site.die(CP0)
+    site.run_ms(1000)
+    assert not site.taken(Spawn)
+    site.names.append("b")
+    site.run_ms(250)
+    assert site.machine.calm
+    assert site.on("b") == [CP0]
+
+
+@pytest.mark.parametrize("lost", "bcd")
+@pytest.mark.parametrize("matchers", [1, 4, 9])
+def test_the_spares_cover_the_loss_of_any_machine(lost, matchers):
+    site = Site("abcd", matchers=matchers)
+    site.spares.update(site.machine.spares_wanted())
+    site.cut.add(lost)
+    site.pass_ms(2600)
+    started = Counter(one.node for one in site.taken(Spawn))
+    assert started
+    assert started <= site.spares
+    assert lost not in site.machine.spares_wanted()
+
+
+def test_without_a_store_only_the_configured_spares_run():
+    assert Site(store=False, ray=RaySettings(spares=2)).machine.spares_wanted() == {"a": 1, "b": 1, "c": 0}
+
+
+@pytest.mark.parametrize("store", [True, False])
+def test_with_a_store_a_machine_that_returns_gets_its_share_once_the_cluster_is_calm(store):
+    site = Site(connection_points=3, matchers=3, store=store)
+    site.cut.add("b")
+    site.run_ms(4000)
+    site.cut.clear()
+    site.run_ms(4500)
+    assert site.on("b") == []
+    site.run_ms(6000)
+    assert [peer.layer for peer in site.on("b")] == ([CONNECTION_POINT, MATCHER] if store else [])
+    site.take()
+    site.run_ms(7000)
+    assert not site.taken(Spawn)
+
+
+def test_a_successor_replaces_the_slices_on_its_predecessors_machine_after_a_short_wait():
+    site = Site()
+    lost = site.on("b")
+    site.cut.add("b")
+    site.machine = Coordinator(site.config, decode_state(site._memory))
+    site.report()
+    site.machine.machines.presume_silent("b")
+    Control.start(site)
+    for peer in site.running.keys() - site.silent:
+        site.join(peer)
+    site.pass_ms(1100)
+    assert [one.peer for one in site.taken(Spawn)] == lost
+    assert site.on("b") == []
