@@ -41,6 +41,8 @@ class Lease(NamedTuple):
     host: str = ""
     port: int = 0
     """The port on which the holder accepts slices and commands, or 0 until it listens."""
+    node: str = ""
+    """The id of the holder's Ray node."""
 
 
 class LeaseWatch:
