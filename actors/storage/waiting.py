@@ -11,7 +11,7 @@ import logging
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from actors.storage.database import StoreUnavailable
 from actors.storage.full_disk import is_disk_full, probe_space
@@ -25,6 +25,16 @@ _RESUMES = {DISK_FULL: "has disk space again", STORE_UNAVAILABLE: "can use the s
 T = TypeVar("T")
 
 log = logging.getLogger("kittiwake")
+
+
+class Retry(Protocol):
+    def __call__(self, work: Callable[[], T], /) -> T:
+        """Call `work`, and decide whether to repeat it if it raises StoreUnavailable."""
+
+
+def once(work: Callable[[], T]) -> T:
+    """A Retry that never waits, for commands."""
+    return work()
 
 
 def must_wait(error: BaseException, directory: Path | None = None) -> bool:

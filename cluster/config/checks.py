@@ -84,6 +84,9 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("durable.expires_s", "above durable.expires_s_max")
     if config.output.all and config.output.path is None:
         yield ("output.all", "nothing is written without output.path")
+    for key in ("endpoint", "region", "credentials_file"):
+        if getattr(config.output, key) is not None and not (config.output.path or "").startswith("s3://"):
+            yield (f"output.{key}", "has no effect unless output.path is an s3:// URI")
     if config.output.compact_to_bytes < config.output.compact_below_bytes:
         yield ("output.compact_to_bytes", "below output.compact_below_bytes")
     if config.timing.role_lost_ms < 2 * config.timing.role_heartbeat_ms:

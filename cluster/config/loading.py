@@ -111,6 +111,8 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     lanes = msgspec.structs.replace(config.lanes, tls=tls_from_folder(config.lanes.tls))
     store = msgspec.structs.replace(config.store, password_file=from_folder(config.store.password_file))
     config = msgspec.structs.replace(config, lanes=lanes, store=store)
+    output = msgspec.structs.replace(config.output, credentials_file=from_folder(config.output.credentials_file))
+    config = msgspec.structs.replace(config, output=output)
     listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]
     config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, listeners=listeners))
     if devices := config.mqtt.devices:

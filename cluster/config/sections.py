@@ -587,7 +587,8 @@ class OutputSettings(Settings, frozen=True):
 
     path: A directory inside the data directory (it must be shared if the cluster spans several machines), or a URI
     (`s3://...`, `gs://...`, `file:///...`). With a URI, unfinished files are kept in `output` in the data directory.
-    null disables the output and `ack="stored"`.
+    With `store.url`, unfinished files are kept in the store, and the path should be an S3 URI. null disables the
+    output and `ack="stored"`.
     all: true also writes publications that match no subscription, with empty subscription and client columns. Rejected
     publications are never written.
     segment_bytes: A segment is committed, which makes its publications readable, when it reaches this size.
@@ -598,6 +599,14 @@ class OutputSettings(Settings, frozen=True):
     time is trusted only after ten minutes.
     retention_bytes: When an exit point's segments exceed this size, the oldest are deleted. null keeps them.
     grace_s: How long deleted and merged segments stay on disk, so that running readers can finish.
+    endpoint: The address of an S3-compatible server, such as `https://storage.example:8333`. null uses
+    `AWS_ENDPOINT_URL`, or else Amazon S3.
+    region: The bucket's region. null uses `AWS_REGION`, or else `us-east-1` with an endpoint, or else asks Amazon S3.
+    credentials_file: A file in the format of `~/.aws/credentials`. The path is relative to the configuration file, and
+    the file must exist on every machine. null uses `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`,
+    `~/.aws/credentials` or the machine's role.
+    backlog_bytes: While object storage is unavailable, each exit point keeps up to this many bytes of rows in the
+    store. Further rows are dropped and counted, as on a full disk.
     """
 
     path: str | None = None
@@ -609,6 +618,10 @@ class OutputSettings(Settings, frozen=True):
     retention_age_s: Positive | None = None
     retention_bytes: Positive | None = None
     grace_s: Annotated[float, Meta(ge=0)] = 60.0
+    endpoint: Annotated[str, Meta(pattern="^https?://[^/?#@]+/?$")] | None = None
+    region: str | None = None
+    credentials_file: str | None = None
+    backlog_bytes: Positive = 256 << 20
 
 
 class WebReadings(Settings, frozen=True):

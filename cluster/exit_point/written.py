@@ -7,6 +7,9 @@ Between Recover and Resume, while nothing is being written, each exit point ther
 With `ack="stored"`, a run's acknowledgement waits until its rows, if any, are on disk. Rows from before a recovery are
 flushed before the watermarks are read.
 
+With a store, a row that is not yet committed exists only in this process. Every acknowledgement then waits for its
+rows, and so does the handover of publishers to other exit points.
+
 If the disk is full, publications are still delivered, but their rows are dropped and counted as lost. Publishers that
 requested `stored` receive `overloaded` for them.
 """
@@ -26,7 +29,8 @@ from cluster.messages.matched import Matched, MatchedRun
 class Written:
     """Builds the records of the matched output, and tracks the acknowledgements that wait for a disk sync."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_store: bool = False) -> None:
+        self.has_store = has_store
         self._marks = WrittenMarks()  # as of the last recovery, for publishers that have not passed them
         self._number = 0
         self.state = OutputState(0, 0, 0, 0, False, 0)
@@ -44,7 +48,14 @@ class Written:
             "output_errors": state.errors,
             "output_disk_full": int(state.full),
             "output_pending_rows": state.pending,
+            "output_pending_bytes": state.pending_bytes,
+            "output_storage_unavailable": int(state.is_unreachable),
         }
+
+    @property
+    def has_volatile_rows(self) -> bool:
+        """Whether a crash of this process would lose rows that were appended."""
+        return self.has_store and bool(self._waiting)
 
     def learn(self, marks: WrittenMarks) -> None:
         """Adopt each publisher's last written sequence number, as read from the matched output after a crash."""
@@ -95,7 +106,7 @@ class Written:
             if not rows:
                 return None
         kept: list[MatchedRun] = []
-        sync = False
+        sync = self.has_store
         for run, publisher, skip in zip(runs, publishers, skips, strict=True):
             kept.append(
                 MatchedRun(
@@ -136,7 +147,7 @@ class Written:
         return rows
 
     def wait(self, number: int, waiting: Waiting, sequences: list[int]) -> None:
-        """Delay the acknowledgement of these publications until write `number`, which contains them, is on disk."""
+        """Delay an acknowledgement until write `number` is on disk. If the write fails, `sequences` are rejected."""
         self._waiting.append((number, waiting, sequences))
 
     def stored(self, event: Stored | NotStored) -> list[Waiting]:

@@ -170,6 +170,8 @@ class OutputMarks(NamedTuple):
 
     marks: Any
     """Each publisher's last written sequence number, as a `WrittenMarks` that the exit point may modify."""
+    epoch: int | None = None
+    """The epoch of the ReadOutput instruction that this event answers, if the answer was not immediate."""
 
 
 class OutputState(NamedTuple):
@@ -179,10 +181,14 @@ class OutputState(NamedTuple):
     segments: int
     bytes: int
     errors: int
-    """Writes that failed because the disk was full."""
+    """Writes that failed because the disk was full or object storage was unavailable."""
     full: bool
     pending: int
     """Rows of the matched output that are not yet committed to a segment file."""
+    is_unreachable: bool = False
+    """Whether object storage is unavailable, so that rows wait in the store."""
+    pending_bytes: int = 0
+    """The size of the write-ahead files."""
 
 
 class OutputSealed(NamedTuple):

@@ -529,7 +529,7 @@ CLUSTER = (
 OUTPUT = (
     _counter("output_rows", EXIT_POINT, "Rows committed to the matched output."),
     _counter("output_appended", EXIT_POINT, "Rows submitted to the matched output."),
-    _counter("output_lost", EXIT_POINT, "Rows not written because the disk was full."),
+    _counter("output_lost", EXIT_POINT, "Rows not written because the disk or `output.backlog_bytes` was full."),
     _counter(
         "output_overloaded", EXIT_POINT, 'Unwritten rows whose publisher used `ack="stored"` and received an error.'
     ),
@@ -537,6 +537,10 @@ OUTPUT = (
     _counter("output_bytes", EXIT_POINT, "Bytes of the segments committed to the output."),
     _counter("output_errors", EXIT_POINT, "Writes to the output that failed and were retried."),
     _gauge("output_disk_full", EXIT_POINT, "1 while there is no disk space for the output, else 0."),
+    _gauge("output_storage_unavailable", EXIT_POINT, "1 while rows wait in the store for object storage, else 0."),
+    _gauge(
+        "output_pending_bytes", EXIT_POINT, "Size of the output's write-ahead log, which `output.backlog_bytes` limits."
+    ),
     _gauge("output_pending_rows", EXIT_POINT, "Rows submitted to the output and not yet committed."),
 )
 
