@@ -97,7 +97,8 @@ def connect(
             as many.
         reconnect: Whether to reconnect after losing the connection. If False, a lost connection ends the client.
         connect_timeout_s: How long to keep trying to establish the first connection.
-        backoff_s: The initial and the maximum delay between connection attempts.
+        backoff_s: The initial and the maximum delay between connection attempts. For 15 s after a connection is lost,
+            the delay does not grow beyond 0.5 s.
         durable: Whether the broker keeps the subscriptions and their notifications across disconnects, program restarts
             and broker crashes. Requires `client_id`. `Client.held` lists an earlier program's subscriptions, and
             `subscribe` with the same filter and policy resumes one.

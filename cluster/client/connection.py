@@ -1,7 +1,7 @@
 """Keep a client connected across failures, redirects and migrations.
 
-A supervisor task tries the hosts in turn, with exponential backoff and jitter. Everything else happens in transport
-callbacks.
+A supervisor task tries the hosts in turn, with exponential backoff and jitter (`core/backoff.py`). Everything else
+happens in transport callbacks.
 
     redirect    another connection point stores the durable session, so the client reconnects there immediately
     migration   the connection point is being removed, so the client connects to another one and keeps the old
@@ -27,6 +27,7 @@ from cluster.client.address import (
     trouble_of,
 )
 from cluster.client.channel import Channel
+from cluster.client.core.backoff import Backoff
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
 from cluster.client.core.publishing import Offer
@@ -45,8 +46,8 @@ RENEWAL_S_MIN = 0.1
 """Minimum delay between token renewals, since a password function may keep returning an almost expired token."""
 NAMED_KEPT = 8
 """Maximum number of older redirect addresses that the client keeps as fallbacks."""
-STEADY_S = 10.0
-"""A connection that lasted this long resets the backoff."""
+AVOIDED_S = 10.0
+"""How long a client with several hosts skips the one that has stopped responding."""
 FORMER_S = 60.0
 """How long a client that is moving to another connection point waits for its old connection to drain."""
 REDIRECTS_MAX = 3
@@ -92,8 +93,7 @@ class ClientConnection:
         self._password = ""
         """The password for the next login, cleared as soon as it is sent."""
         self.reconnect = reconnect
-        self._backoff_s = backoff_s
-        self._rng = rng
+        self._backoff = Backoff(*backoff_s, rng)
         self.count = 0
         """The number of successful logins."""
         self.first: asyncio.Future[None] | None = None
@@ -105,6 +105,10 @@ class ClientConnection:
         """The exception raised by the last connection attempt, if any."""
         self.password_error: Exception | None = None
         """The exception raised by the last call of the password function, if any."""
+        self._bye = ""
+        """The code with which the broker ended the last connection, if any."""
+        self._silent: tuple[Connector | None, float] = None, 0.0
+        """The last host that stopped responding, and until when the client prefers its other hosts."""
         self._redirected = ""
         """The address to which the broker redirected the durable session, until the client has tried it."""
         self._addresses: list[str] = []
@@ -167,8 +171,11 @@ class ClientConnection:
 
     async def _supervise(self) -> None:
         loop = asyncio.get_running_loop()
-        failures = attempts = hopeless = 0
+        attempts = hopeless = 0
         while True:
+            silent, until = self._silent
+            if loop.time() < until and self._connectors[attempts % len(self._connectors)] == silent:
+                attempts += 1  # connecting to a lost machine would fail only after the timeout
             connector = self._connectors[attempts % len(self._connectors)]
             attempts += 1
             began = loop.time()
@@ -200,14 +207,11 @@ class ClientConnection:
             if opened and not self.reconnect:
                 self._fail(ConnectionLostError(self.trouble))
                 return
-            if opened and loop.time() - began >= STEADY_S:
-                failures = 0
+            if opened:
+                self._backoff.connection_lost(loop.time(), loop.time() - began)
             if opened and self._protocol.durable is not None:
                 attempts -= 1  # retry the same host first, because it stores the durable session
-            first, largest = self._backoff_s
-            delay = min(largest, first * 2.0 ** min(failures, 30))
-            failures += 1
-            await asyncio.sleep(delay * (0.5 + self._rng.random() / 2))
+            await asyncio.sleep(self._backoff.next_delay_s(loop.time(), self._bye))
 
     async def _move(self) -> tuple[bool, str]:
         """Try the migration addresses in turn until one accepts the login. Returns the same as `_connection`."""
@@ -222,7 +226,7 @@ class ClientConnection:
     async def _connection(self, connector: Connector) -> tuple[bool, str]:
         """Run one connection until it ends. Return whether the login succeeded, and why the connection ended."""
         self._channel.link = link = Link(self)
-        self.error = None
+        self.error, self._bye = None, ""
         patience_s = getattr(connector, "patience_s", None) or ATTEMPT_TIMEOUT_S
         try:
             try:
@@ -237,6 +241,8 @@ class ClientConnection:
                 self.error = error
                 return False, trouble_of(error)
             reason = await link.ended
+            if link.went_silent:
+                self._silent = connector, asyncio.get_running_loop().time() + AVOIDED_S
             return opened, reason
         finally:
             self._password = ""
@@ -413,5 +419,5 @@ class ClientConnection:
     def _ended(self, link: Link, outcome: Ended) -> None:
         if not outcome.reconnect:
             self._fail(ConnectionLostError(outcome.reason, reason_code=outcome.code))
-        self._redirected = outcome.address
+        self._redirected, self._bye = outcome.address, outcome.code
         link.end(f"{outcome.code}: {outcome.reason}")

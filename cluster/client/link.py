@@ -38,6 +38,8 @@ class Link(asyncio.Protocol):
         """Whether any bytes have arrived from the broker."""
         self.parted = False
         """Whether this is the old connection of a migrating client."""
+        self.went_silent = False
+        """Whether the link has ended because nothing arrived from the broker any more."""
         self.opened: asyncio.Future[bool] = loop.create_future()
         """Resolves to True after the login, or to False if the link ends first."""
         self.ended: asyncio.Future[str] = loop.create_future()
@@ -89,6 +91,7 @@ class Link(asyncio.Protocol):
         if self._listener.tick():
             self.start_heartbeat(interval_s)
         else:
+            self.went_silent = True
             self.end(f"nothing was heard of the broker for {3 * interval_s:g} s")
 
     def end(self, reason: str, *, flush: bool = False) -> None:

@@ -2,6 +2,7 @@
 
 protocol       the state machine: bytes in, outcomes and bytes out
 outcomes       the events that it returns
+backoff        the delay before the next connection attempt
 publishing     sequence numbers, the publish window and retransmission
 attributes     validation and encoding of a publication
 requests       subscriptions and pending requests, restored after a reconnect

@@ -1027,7 +1027,7 @@ def test_delays_between_attempts_double_with_jitter(monkeypatch: pytest.MonkeyPa
         assert delays == [min(1.0, 0.1 * 2**n) * (0.5 + same.random() / 2) for n in range(8)]
         # A connection that was short-lived does not count as success; one that lived long does.
         for steady_s, expected in ((1e9, [0.1, 0.2, 0.4]), (0.0, [0.1, 0.1, 0.1])):
-            monkeypatch.setattr(connection_module, "STEADY_S", steady_s)
+            monkeypatch.setattr("cluster.client.core.backoff.STEADY_S", steady_s)
             delays.clear()
             async with broker.client(backoff_s=(0.1, 1.0)) as client:
                 for count in range(1, 4):
