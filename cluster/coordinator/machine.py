@@ -133,7 +133,7 @@ class Coordinator:
         newcomers = Newcomers(shared, roster)
         leavers = self._leavers = Leavers(shared, roster)
         steps = self._steps = Steps(shared, roster, operations, newcomers, leavers, waves)
-        scaling = ScaleRequests(shared, operations, waves, steps)
+        scaling = ScaleRequests(shared, operations, waves, steps, config)
         conditions = self._conditions = ConditionKeeper(shared, config, roster)
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)

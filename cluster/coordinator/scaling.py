@@ -6,13 +6,14 @@ from collections import Counter
 from typing import Any
 
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
+from cluster.config.ports import port_collisions
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target
 from cluster.coordinator.waves import Waves
-from cluster.messages import ACCESS_POINT, DATA_LAYERS, MATCHER, Peer
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, MATCHER, Peer
 from cluster.view import KEY_GROUPS, View
 from cluster.view.assignment import arrange, group_moves, moved_groups
 
@@ -38,7 +39,8 @@ def _serving_only(target: Target, view: View) -> Target:
 class ScaleRequests:
     """Validates and executes scaling requests. A request that cannot be executed raises TargetError."""
 
-    def __init__(self, shared: SharedState, operations: Operations, waves: Waves, steps: Steps) -> None:
+    def __init__(self, shared: SharedState, operations: Operations, waves: Waves, steps: Steps, config: Config) -> None:
+        self._config = config
         self._shared = shared
         self._operations = operations
         self._waves = waves
@@ -143,7 +145,15 @@ class ScaleRequests:
         if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
             # Two access points could release one client's buffered subscription changes out of order.
             raise TargetError("stop_swap cannot change the number of access points; use waves")
+        self._check_ports(wanted.slots[CONNECTION_POINT])
         return wanted, strategy
+
+    def _check_ports(self, slots: list[int]) -> None:
+        """Refuse to start a connection point whose port another connection point, old or new, already uses."""
+        running = {peer.slot for peer in self._shared.records if peer.layer == CONNECTION_POINT}
+        if not running.issuperset(slots):
+            for key, reason in port_collisions(self._config, {*running, *slots}):
+                raise TargetError(f"another connection point cannot open its ports: {key}: {reason}")
 
     def _taken_slots(self) -> set[Peer]:
         """Return the slots that are still occupied by processes about to stop.
