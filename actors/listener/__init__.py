@@ -2,6 +2,10 @@
 
 clients            all connections of one process; passes their events to the state machine
 acceptor           listens on a port and accepts one connection per loop iteration
+shared_acceptor    an acceptor whose port all connection points of a machine share
+siblings           finds the cluster's other connection points on this machine
+readiness          answers `GET /ready` for load balancers
+proxies            reads the PROXY protocol header of trusted load balancers
 client_socket      one SDK connection
 mqtt_socket        one MQTT connection, plain or over WebSocket
 mqtt_listeners     the additional MQTT ports of `mqtt.listeners`

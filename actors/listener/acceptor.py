@@ -11,7 +11,7 @@ import contextlib
 import errno
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 from cluster.config import ALL_INTERFACES
@@ -34,6 +34,34 @@ def addresses_of(host: str, port: int) -> list[tuple[Any, ...]]:
     except OSError:
         return addresses_of("0.0.0.0", port)
     return addresses_of("0.0.0.0", port) + addresses_of("::", port)
+
+
+def bound_socket(found: tuple[Any, ...], port: int, *, is_shared: bool = False) -> socket.socket:
+    """Return a non-blocking socket that is bound to the port on an address from `addresses_of`. Raises OSError."""
+    family, kind, protocol, _, address = found
+    bound = socket.socket(family, kind, protocol)
+    try:
+        bound.setblocking(False)
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if is_shared:
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if family == socket.AF_INET6:
+            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        bound.bind((address[0], port, *address[2:]))
+    except OSError:
+        bound.close()
+        raise
+    return bound
+
+
+@contextlib.contextmanager
+def naming_port(host: str, port: int, undo: Callable[[], None]) -> Iterator[None]:
+    """On an OSError, call `undo` and add the host and port to the error message."""
+    try:
+        yield
+    except OSError as error:
+        undo()
+        raise OSError(error.errno, f"{host} port {port}: {error.strerror}") from error
 
 
 class Acceptor:
@@ -69,21 +97,12 @@ class Acceptor:
             OSError: The port cannot be bound.
         """
         found = await asyncio.to_thread(addresses_of, host, port)
-        try:
-            for family, kind, protocol, _, address in found:
-                listener = socket.socket(family, kind, protocol)
-                self._sockets.append(listener)
-                listener.setblocking(False)
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                if family == socket.AF_INET6:
-                    listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                listener.bind((address[0], port, *address[2:]))
+        with naming_port(host, port, self.close):
+            for one in found:
+                self._sockets.append(listener := bound_socket(one, port))
                 if listen:
                     listener.listen(BACKLOG)
                 port = listener.getsockname()[1]
-        except OSError as error:
-            self.close()
-            raise OSError(error.errno, f"{host} port {port}: {error.strerror}") from error
         bound: tuple[str, int] = self._sockets[0].getsockname()[:2]
         return bound
 
@@ -104,6 +123,9 @@ class Acceptor:
         self._waiting = self._loop.call_at(self._rests_until, self._watch)
 
     def close(self) -> None:
+        self._stop_listening()
+
+    def _stop_listening(self) -> None:
         self.is_open = False
         self._unwatch()
         for listener in self._sockets:
@@ -123,21 +145,23 @@ class Acceptor:
         for listener in self._sockets:
             self._loop.remove_reader(listener)
 
-    def _accept(self, listener: socket.socket) -> None:
+    def _accept(self, listener: socket.socket) -> bool:
+        """Accept one connection, and return whether there was one."""
         try:
             accepted, _ = listener.accept()
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-            return
+            return False
         except OSError as error:
             if error.errno not in SHORTAGES:
                 raise
             log.error("no client can be accepted: %s", error.strerror)
             self.rest(SHORTAGE_S)
-            return
+            return False
         accepted.setblocking(False)
         task = self._loop.create_task(self._serve(accepted))
         self._connecting.add(task)
         task.add_done_callback(self._connecting.discard)
+        return True
 
     async def _serve(self, accepted: socket.socket) -> None:
         with contextlib.suppress(OSError):  # the client has already disconnected

@@ -9,6 +9,7 @@ from actors.pausable import Pausable
 from cluster.client.tls import ALPN
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Bye
+from cluster.wire.proxy_header import ProxyHeader
 
 READ_BYTES = 64 << 10
 """Maximum size of one read. It holds 3,000 of the smallest frames, which take 2 ms to parse."""
@@ -56,6 +57,8 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """The name of the client's protocol, which is reported to the state machine when the client connects."""
     listener = ""
     """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
+    proxied = ProxyHeader(0)
+    """The addresses that a trusted load balancer has reported for this connection, if any."""
     ALPN: tuple[str | None, ...] = (None, ALPN)
     """The ALPN protocols accepted in a TLS handshake. None accepts clients without ALPN."""
     WITHOUT_TLS = encode_frame(Bye("malformed", "this port speaks TLS: its address begins with kittiwakes://"))
@@ -71,7 +74,7 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def address(self) -> str:
         """The client's IP address, or "" if it has already disconnected."""
         peer = None if self._transport is None else self._transport.get_extra_info("peername")
-        return str(peer[0]) if peer else ""
+        return self.proxied.source or (str(peer[0]) if peer else "")
 
     @property
     def certificate_name(self) -> str:

@@ -6,10 +6,13 @@ Socket events are passed to the state machine. Its output is buffered and writte
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
+import socket
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from actors.listener.acceptor import Acceptor
 from actors.listener.certificate_files import CertificateFiles
@@ -17,7 +20,12 @@ from actors.listener.client_socket import READ_BYTES, ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.handshakes import Handshakes
 from actors.listener.mqtt_socket import MqttSocket, WebRules
+from actors.listener.proxies import Proxies
+from actors.listener.readiness import READY, Readiness
+from actors.listener.shared_acceptor import SharedAcceptor
+from actors.listener.siblings import Siblings
 from actors.listener.tls_socket import TlsSocket
+from cluster.config import ClientPort
 from cluster.messages import ClientBytes, ClientClosed, ClientConnected, ClientFree, ClientFull, Event, HandshakeFailed
 
 CLOSED_A_TURN = 4
@@ -57,6 +65,19 @@ class Clients:
         """Closed connections not yet reported to the state machine."""
         self._is_reporting_closed = False
         self._next_number = 1
+        self._proxies = Proxies((), self.handshake_failed)
+        self._siblings: Siblings | None = None
+        """The connection points that share the ports; None if each has its own."""
+        self._readiness: Readiness | None = None
+
+    async def configure(self, settings: ClientPort, secret: bytes) -> None:
+        """Apply the settings for load balancers, and open the readiness port. Call this first. Raises OSError."""
+        self._proxies = Proxies(settings.proxies, self.handshake_failed)
+        if settings.is_shared:
+            self._siblings = Siblings(secret)
+            if settings.ready_port is not None:
+                self._readiness = Readiness(self._siblings, self._proxies)
+                await self._readiness.listen(settings.host, settings.ready_port)
 
     async def bind(self) -> tuple[str, int]:
         """Bind the client port and return its address. Raises OSError."""
@@ -92,14 +113,41 @@ class Clients:
         return self._all_handshakes[-1]
 
     def _acceptor(self, make: Callable[[], ClientSocket], handshakes: Handshakes | None) -> Acceptor:
-        acceptor = Acceptor(make if handshakes is None else lambda: TlsSocket(handshakes, make()))
+        attach = partial(self._attach, make, handshakes)
+        acceptor = Acceptor(make, connect=attach) if self._siblings is None else SharedAcceptor(attach, self._siblings)
         self._acceptors.append(acceptor)
         return acceptor
+
+    async def _attach(
+        self, make: Callable[[], ClientSocket], handshakes: Handshakes | None, accepted: socket.socket
+    ) -> None:
+        """Read the PROXY header of an accepted connection, if it has one, and hand the socket to the event loop."""
+        with contextlib.ExitStack() as cleanup:
+            cleanup.enter_context(accepted)
+            header = await self._proxies.header_of(accepted)
+            if header is None or not self._acceptors:
+                return
+            cleanup.pop_all()
+        client = make()
+        if header.source:
+            client.proxied = header
+        protocol = client if handshakes is None else TlsSocket(handshakes, client)
+        await self._loop.connect_accepted_socket(lambda: protocol, accepted)
 
     def open(self) -> None:
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
             acceptor.open()
+        if self._readiness is not None:
+            self._readiness.set_state(READY)
+
+    def suspend(self, reason: str) -> None:
+        """Stop listening on the shared ports until the next `open`. Connected clients stay."""
+        if self._readiness is not None:
+            self._readiness.set_state(reason)
+        for acceptor in self._acceptors:
+            assert isinstance(acceptor, SharedAcceptor), "only a shared port is suspended"
+            acceptor.suspend()
 
     def rest(self, seconds: float) -> None:
         assert self._acceptors, "no client port is bound"
@@ -108,8 +156,10 @@ class Clients:
 
     def close(self) -> None:
         """Close the ports, and close each connection once its write buffer is flushed."""
-        for acceptor in self._acceptors:
-            acceptor.close()
+        if self._readiness is not None:
+            self._readiness.close()
+        while self._acceptors:
+            self._acceptors.pop().close()
         for handshakes in self._all_handshakes:
             handshakes.close()
         self.gathering.close()

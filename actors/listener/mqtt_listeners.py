@@ -34,4 +34,5 @@ async def bind_listeners(clients: Clients, config: Config, slot: int, rules: Web
     """Bind the ports of the connection point with this slot number. Raises OSError or ConfigError."""
     for key, one in config.mqtt_listeners.items():
         files = None if one.tls is None else CertificateFiles(one.tls, f"{key}.tls", TlsOptions.of(one))
-        await clients.bind_listener(one.host, one.port + slot, partial(ListenerSocket, clients, rules, one), files)
+        port = config.client_port.port_of(one.port, slot)
+        await clients.bind_listener(one.host, port, partial(ListenerSocket, clients, rules, one), files)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from actors.listener.client_socket import ClientSocket, SocketOwner
 from cluster.loopback import is_loopback
+from cluster.wire.proxy_header import UNLISTED, begins_header
 
 if TYPE_CHECKING:
     from actors.listener.web_socket import WebSocket
@@ -43,6 +44,9 @@ class MqttSocket(ClientSocket):
             self._has_begun = True
             if self._owner.read_buffer[0] == GET:
                 self._web = self._upgrade()
+            elif begins_header(self._owner.read_buffer[:nbytes]):
+                self._owner.handshake_failed(self.address, UNLISTED)
+                self.close()
         if self._linger is not None:
             return
         data = self._owner.read_buffer[:nbytes].tobytes()
@@ -67,9 +71,8 @@ class MqttSocket(ClientSocket):
         from actors.listener.web_socket import WebSocket  # imported lazily to save memory
 
         here = None if self._transport is None else self._transport.get_extra_info("sockname")
-        return WebSocket(
-            self._rules.origins, self._rules.message_bytes, is_local=here is None or is_loopback(str(here[0]))
-        )
+        is_local = here is None or is_loopback(self.proxied.destination or str(here[0]))
+        return WebSocket(self._rules.origins, self._rules.message_bytes, is_local=is_local)
 
     def _answer(self) -> None:
         """Write the pending WebSocket output, and close the socket if the WebSocket has closed."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from actors.listener.client_socket import ClientSocket
 from actors.listener.handshakes import ANSWER_S, Handshakes
+from cluster.wire.proxy_header import UNLISTED, begins_header
 
 HELLO_BYTES = 64 << 10
 """Maximum bytes buffered before the handshake completes. A ClientHello has up to 2 kB."""
@@ -62,7 +63,7 @@ class TlsSocket(asyncio.BufferedProtocol):
             self._read()
             return
         if self._tls is None and not self._is_shaking and not _begins_tls(data):
-            self._refuse_plain()
+            self._refuse_plain(UNLISTED if begins_header(data) else "the client does not speak TLS")
             return
         self._early += data
         if len(self._early) > HELLO_BYTES:
@@ -90,9 +91,9 @@ class TlsSocket(asyncio.BufferedProtocol):
         self._reason = reason
         self._tcp.abort()
 
-    def _refuse_plain(self) -> None:
+    def _refuse_plain(self, reason: str) -> None:
         """Reject a plaintext client with an error in its own protocol."""
-        self._reason = "the client does not speak TLS"
+        self._reason = reason
         self._tcp.write(self._client.WITHOUT_TLS)
         self._tcp.close()
 
@@ -148,7 +149,7 @@ class TlsSocket(asyncio.BufferedProtocol):
     @property
     def _address(self) -> str:
         peer = self._tcp.get_extra_info("peername")
-        return str(peer[0]) if peer else ""
+        return self._client.proxied.source or (str(peer[0]) if peer else "")
 
     # Decrypting and encrypting -------------------------------------------------------------------------------------
 

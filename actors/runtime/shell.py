@@ -69,6 +69,7 @@ from cluster.messages import (
     Stop,
     Store,
     Stored,
+    SuspendClients,
     Tick,
     WritesWait,
 )
@@ -386,6 +387,8 @@ class Shell:
                 self.lanes.await_flushed()
             case ServeClients():
                 self.clients.open()
+            case SuspendClients(reason):
+                self.clients.suspend(reason)
             case RestAccepting(milliseconds):
                 self.clients.rest(milliseconds / 1000)
             case Authenticate(connection, check):

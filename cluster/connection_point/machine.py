@@ -18,11 +18,11 @@ from collections.abc import Iterable
 from cluster.config import Config
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.clients.forwarded_clients import ForwardedClients
-from cluster.connection_point.clients.sdk_endpoint import SdkEndpoint
+from cluster.connection_point.clients.sdk_endpoint import ForwardingSdkEndpoint, SdkEndpoint
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.session_totals import SessionTotals
-from cluster.connection_point.mqtt.mqtt_clients import MqttClients
+from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
@@ -88,6 +88,8 @@ class ConnectionPoint:
             parts.validity,
         )
         self._sockets = parts.connections.sockets
+        self._forwarded = ForwardedClients(parts.membership, parts.channel, parts.connections, self._turns)
+        self._forwards_sdk = config.client_port.is_shared
         self._mqtt = MqttClients(
             config,
             parts.clock,
@@ -96,7 +98,7 @@ class ConnectionPoint:
             parts.payloads,
             parts.connections,
             self._turns,
-            ForwardedClients(parts.membership, parts.channel, parts.connections, self._turns),
+            self._forwarded,
             SystemTopics(
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
@@ -118,7 +120,13 @@ class ConnectionPoint:
         )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(
-            parts, self._turns, self._view_changes, self._conditions, self._retire, self._mqtt.relayed
+            parts,
+            self._turns,
+            self._view_changes,
+            self._conditions,
+            self._retire,
+            self._forwarded,
+            self._mqtt.system_topics.received,
         )
         self.counters = parts.counters
         self.answered = parts.answered
@@ -188,11 +196,14 @@ class ConnectionPoint:
 
     def _connected(self, event: ClientConnected) -> None:
         connections = self.parts.connections
-        endpoint = self._sockets[event.connection] = (
-            self._mqtt.endpoint(event)
-            if event.protocol == MQTT
-            else SdkEndpoint(event, self._clock, self._out, connections, self._turns)
-        )
+        endpoint: MqttEndpoint | SdkEndpoint
+        if event.protocol == MQTT:
+            endpoint = self._mqtt.endpoint(event)
+        elif self._forwards_sdk:
+            endpoint = ForwardingSdkEndpoint(event, self._clock, self._out, connections, self._turns, self._forwarded)
+        else:
+            endpoint = SdkEndpoint(event, self._clock, self._out, connections, self._turns)
+        self._sockets[event.connection] = endpoint
         connections.accept(endpoint.connection)
 
     def _read(self, reads: Iterable[ClientBytes]) -> None:
@@ -256,6 +267,9 @@ class ConnectionPoint:
         parts.validity.tick(now_ms)
         parts.publication_intake.tick(former_ms)
         parts.authentication.tick()
+        parts.login.tick()
+        parts.availability.update()
+        self._forwarded.check_view()
         parts.takeovers.step()
         parts.connections.check(former_ms)
         parts.durable_sessions.tick()

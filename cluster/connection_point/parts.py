@@ -8,6 +8,7 @@ from collections.abc import Callable
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.authentication import Authentication
+from cluster.connection_point.clients.availability import Availability
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.clients.sessions import Sessions
@@ -174,6 +175,7 @@ class Parts:
         authentication = self.authentication = Authentication(clock, table, out, counters, gate, connections)
         self.takeovers = Takeovers(clock, membership, table, out, self.detached_publishers)
         self.login = Login(
+            clock,
             membership,
             table,
             out,
@@ -188,6 +190,9 @@ class Parts:
             departure,
             self.takeovers,
         )
+        self.availability = Availability(out, self.login, is_shared=config.client_port.is_shared)
+        self.advertised = config.client_port.advertise
+        """The only address that clients may be sent to; None to name the other connection points."""
 
         # Subscriptions and notification delivery.
         self.filter_work = FilterWork(clock, table, counters)

@@ -7,6 +7,7 @@ from functools import partial
 
 import msgspec
 
+from cluster.connection_point.clients.forwarded_clients import ForwardedClients
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
@@ -18,7 +19,6 @@ from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
     CONNECTION_POINT,
     Abort,
-    AboutClient,
     AboutHandover,
     AboutMetrics,
     Acknowledge,
@@ -60,7 +60,6 @@ from cluster.messages import (
     SeenLately,
     Send,
     Serve,
-    ServeClients,
     SessionTaken,
     StartCondition,
     TakeoverBarrier,
@@ -79,7 +78,7 @@ class PeerMessages:
 
     Args:
         retire: Called with the epoch when a view change has ended.
-        forwarded: Called with the sender's slot and each relayed message about MQTT clients or broker metrics.
+        metrics: Called with the sender's slot and each relayed message about the `$SYS` metrics.
     """
 
     def __init__(
@@ -89,7 +88,8 @@ class PeerMessages:
         view_changes: ViewChanges,
         conditions: RunningConditions,
         retire: Callable[[int], None],
-        forwarded: Callable[[int, AboutClient | AboutMetrics], None],
+        forwarded: ForwardedClients,
+        metrics: Callable[[int, AboutMetrics], None],
     ) -> None:
         self._parts = parts
         self._clock = parts.clock
@@ -102,6 +102,7 @@ class PeerMessages:
         self._conditions = conditions
         self._retire = retire
         self._forwarded = forwarded
+        self._metrics = metrics
 
     def take(self, peer: Peer, message: Message) -> None:
         parts, view_changes = self._parts, self._view_changes
@@ -160,14 +161,18 @@ class PeerMessages:
             case Resume(epoch):
                 self._resume(epoch)
             case MoveClients(addresses, number):
+                addresses = addresses if parts.advertised is None else [parts.advertised]
                 parts.client_departure.move_clients(addresses, number)
+                parts.availability.update()
+                self._forwarded.leave(addresses)
             case Serve():
                 parts.client_departure.stay()
                 parts.login.stops = False
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
                 parts.validity.stay()
-                self._out.append(ServeClients())
+                parts.availability.serve()
+                self._forwarded.serve()
             case SessionTaken(client, same_instance):
                 session = self._table.sessions.get(client & SESSION_MASK)
                 # A moving client briefly has two sessions, and closes the old one itself.
@@ -195,6 +200,7 @@ class PeerMessages:
                 self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))
             case Drain():
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
+                parts.availability.update()
                 for connection in list(self._table.connections.values()):
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
             case _:
@@ -215,8 +221,10 @@ class PeerMessages:
     def _relayed(self, sender: int, content: Relayed) -> None:
         parts = self._parts
         match content:
-            case FromClient() | ToClient() | AskBrokerMetrics() | BrokerMetrics():
-                self._forwarded(sender, content)
+            case FromClient() | ToClient():
+                self._forwarded.received(sender, content)
+            case AskBrokerMetrics() | BrokerMetrics():
+                self._metrics(sender, content)
             case SharedRuleSkipped():
                 parts.folds.notices.received(content)
             case HandFolds():

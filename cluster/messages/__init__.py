@@ -147,6 +147,7 @@ from cluster.messages.instructions import (
     Spawn,
     Stop,
     Store,
+    SuspendClients,
 )
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.messages.membership import (
@@ -451,6 +452,7 @@ __all__ = [
     "StreamEnd",
     "SubscriptionChange",
     "SubscriptionId",
+    "SuspendClients",
     "Switch",
     "TakeValid",
     "TakenValid",

@@ -1,6 +1,7 @@
-"""Messages that proxy an MQTT client to the connection point that stores its durable session (its home).
+"""Messages that proxy a client to the connection point that stores its durable session (its home).
 
-MQTT clients cannot be redirected, so the connection point that accepted the client forwards frames in both directions.
+MQTT clients, and SDK clients on shared ports, cannot be redirected. The connection point that accepted such a client
+forwards its frames in both directions.
 """
 
 from __future__ import annotations
@@ -14,9 +15,13 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     client: int
     """The connection's id at the forwarding connection point."""
     data: bytes
+    """A msgpack list of frames. An SDK client's frames are still encoded."""
     ended: bool = False
     identity: tuple[str, str, str] | None = None
     """The client's address, certificate name and listener. Only a forwarded connection's first message has them."""
+    is_sdk: bool = False
+    is_full: bool | None = None
+    """If not None, the message has no frames, and reports whether the write buffer of the client's socket is full."""
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
@@ -24,7 +29,10 @@ class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
 
     client: int
     data: bytes
+    """For an MQTT client, a msgpack list of frames. For an SDK client, the bytes to write. May be empty."""
     ended: bool = False
+    taken: int = 0
+    """Acknowledges this many more bytes of an SDK client's `FromClient.data`."""
 
 
 AboutClient = FromClient | ToClient

@@ -76,6 +76,13 @@ class ServeClients(NamedTuple):
     """Open the client port."""
 
 
+class SuspendClients(NamedTuple):
+    """Stop listening on the shared client ports until the next ServeClients. Connected clients stay."""
+
+    reason: str
+    """Why the connection point accepts no clients: `leaving` or `cut off`."""
+
+
 class RestAccepting(NamedTuple):
     """Stop accepting client connections for this long. New connections wait, and successive pauses add up."""
 
@@ -200,6 +207,7 @@ Instruction = (
     | ParseFilter
     | Log
     | ServeClients
+    | SuspendClients
     | RestAccepting
     | Again
     | Disconnect

@@ -59,6 +59,7 @@ from cluster.messages import (
     Stop,
     Store,
     Stored,
+    SuspendClients,
 )
 from cluster.role import Role, make_machine
 from cluster.testing.matched_disk import MatchedDisk
@@ -262,6 +263,8 @@ class Assembly:
                 self._disconnect(peer, member.peer, member.incarnation)
             case ServeClients():
                 self.serving.add(peer)
+            case SuspendClients():
+                self.serving.discard(peer)
             case Again():
                 self._again.add(peer)
             case Flush():

@@ -1,13 +1,15 @@
 """Client connections, from accept to close.
 
-endpoint         the interface to every kind of client, in frames
-sdk_endpoint     its implementation for SDK sockets
-connections      opens, pings and closes connections
-turns            schedules the clients' frames fairly
-authentication   checks credentials, and delays refusals
-login            validates Hello and attaches a session
-sessions         creates sessions and sends Welcome
-admission        throttles accepting after failed connections
-refusal_log      a rate-limited log of refused clients
-sweep            spreads periodic work over the ticks of a second
+endpoint           the interface to every kind of client, in frames
+sdk_endpoint       its implementation for SDK sockets
+forwarded_clients  relays a client to the connection point that stores its durable session
+availability       decides when the ports accept clients
+connections        opens, pings and closes connections
+turns              schedules the clients' frames fairly
+authentication     checks credentials, and delays refusals
+login              validates Hello and attaches a session
+sessions           creates sessions and sends Welcome
+admission          throttles accepting after failed connections
+refusal_log        a rate-limited log of refused clients
+sweep              spreads periodic work over the ticks of a second
 """

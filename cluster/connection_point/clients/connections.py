@@ -57,6 +57,7 @@ class Connections:
         self._limits = config.client_limits
         self._flow = config.flow
         self._timing = config.timing
+        self._ping_ms = config.client_ping_ms
         self._clock = clock
         self._table = table
         self._out = out
@@ -67,7 +68,7 @@ class Connections:
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
         """Connections that are not authenticated yet, oldest first."""
-        self._sweep = Sweep(self._table.connections, min(PASS_MS, self._timing.client_heartbeat_ms))
+        self._sweep = Sweep(self._table.connections, min(PASS_MS, self._ping_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
         self._mqtt_login_ms = mqtt_limits(config).login_ms
@@ -98,7 +99,7 @@ class Connections:
 
     def accept(self, connection: Connection) -> None:
         """Open a connection unless too many are open. If too many await their login, evict the oldest of those."""
-        if len(self._table.connections) >= self._limits.connections:
+        if len(self._table.connections) >= self._limits.connections or len(self.sockets) > self._limits.connections:
             self._admission.fail(self._clock.now_ms, self._out)
             bye = Bye("too_many", f"{self._limits.connections} connections are open (client_limits.connections)")
             self._log(connection, bye)
@@ -166,7 +167,7 @@ class Connections:
             self._report_deferred(connection.session)
         if bye.code in (FAILED if connection.session is None else BROKEN):
             self._admission.fail(self._clock.now_ms, self._out)
-        self._counters["refused"] += 1
+        self._counters["refused"] += bye.code != "redirect" or bool(bye.address)  # otherwise the client is forwarded
         self._counters["slow_disconnected"] += bye.code == "slow"
         self.remove(connection)
         connection.endpoint.send(bye)
@@ -235,7 +236,7 @@ class Connections:
         limits = self._limits
         self.refusal_log.tick()
         for connection in self._sweep.batch(now_ms - former_ms):
-            pings = now_ms // heartbeat_ms != connection.checked_ms // heartbeat_ms
+            pings = now_ms // self._ping_ms != connection.checked_ms // self._ping_ms
             connection.checked_ms = now_ms
             session = connection.session
             login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms

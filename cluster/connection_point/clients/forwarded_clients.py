@@ -1,10 +1,18 @@
-"""Forwards an MQTT client's frames to its home: the other connection point that stores its durable session.
+"""Forwards a client's frames to its home: the other connection point that stores the client's durable session.
 
-MQTT cannot redirect a client, so the connection point that has the socket relays frames in both directions
-(`messages/forwarded.py`). The home treats the client like any other, under a negative connection number.
+MQTT cannot redirect a client, and with shared ports a connection point has no address of its own to redirect an SDK
+client to. So the connection point that has the socket relays frames in both directions (`messages/forwarded.py`). The
+home authenticates the client again, and treats it like any other client, under a negative connection number.
+
+Backpressure works as on a socket. The home acknowledges an SDK client's bytes only while it would read that client's
+socket, and the forwarder stops reading at WINDOW_BYTES unacknowledged bytes. The forwarder also reports when the client
+stops reading. An MQTT client needs neither, because the forwarder makes its frames and keeps them within its credit.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
 
 import msgspec
 
@@ -15,15 +23,36 @@ from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.records import Connection
 from cluster.connection_point.state.membership import Membership
 from cluster.messages import CONNECTION_POINT, FromClient, Peer, ToClient
+from cluster.view import View
+from cluster.wire.codec import encode_frame
 from cluster.wire.frames import ClientFrame, ServerFrame
+
+WINDOW_BYTES = 512 << 10
+"""Maximum bytes of one SDK client that its home has not acknowledged, apart from the last read of the socket."""
+HOME_LOST = "the connection point with this session does not respond"
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_client_frames = msgspec.msgpack.Decoder(list[ClientFrame]).decode
-_decode_server_frames = msgspec.msgpack.Decoder(list[ServerFrame]).decode
+_decode_bodies = msgspec.msgpack.Decoder(list[bytes]).decode
+decode_server_frames = msgspec.msgpack.Decoder(list[ServerFrame]).decode
+
+
+class ForwardedSocket(Protocol):
+    """The endpoint of a client whose socket is at this connection point, and whose session is at another."""
+
+    connection: Connection
+
+    def received_from_home(self, message: ToClient) -> None: ...
+
+    def lose_home(self, reason: str) -> None:
+        """Disconnect the client, because the connection point with its session is gone."""
+
+    def move(self, addresses: list[str]) -> None:
+        """Make the client reconnect, because this connection point is leaving."""
 
 
 class ForwardedClients:
-    """Relays MQTT clients between the connection point with their socket and the one with their session."""
+    """Relays clients between the connection point with their socket and the one with their session."""
 
     def __init__(self, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns) -> None:
         self._membership = membership
@@ -31,11 +60,42 @@ class ForwardedClients:
         self._connections = connections
         self._turns = turns
         self._last_number = 0
+        self._checked: View | None = None
+        self._early: list[tuple[int, FromClient]] | None = []
+        """Messages that arrived before this connection point knew the users; None once it serves clients."""
         self.endpoints: dict[tuple[int, int], ForwardedEndpoint] = {}
         """Clients forwarded to this connection point, by the sender's slot and its connection number."""
+        self.homes: dict[int, HomeChannel] = {}
+        """The links of the clients that this connection point forwards, by connection number."""
         channel.on_restart.append(self._disconnect_all)
 
+    def serve(self) -> None:
+        """Start accepting forwarded clients. Until the users are known, a login would be granted every permission."""
+        early, self._early = self._early or [], None
+        for sender, message in early:
+            self._from_client(sender, message)
+
+    def leave(self, addresses: list[str]) -> None:
+        """Make all clients that this connection point forwards reconnect elsewhere."""
+        for home in list(self.homes.values()):
+            home.client.move(addresses)
+
+    def check_view(self) -> None:
+        """End the forwarded connections whose other connection point has been replaced or removed."""
+        view, planned = self._membership.view, self._membership.next
+        if view is self._checked or view is None:
+            return
+        self._checked = view
+        for home in list(self.homes.values()):
+            if home.is_replaced:
+                home.client.lose_home(HOME_LOST)
+        members = {*view.connection_points, *(planned or view).connection_points}
+        for slot in sorted({slot for slot, _ in self.endpoints} - members):
+            self._disconnect_all(slot)
+
     def _disconnect_all(self, slot: int) -> None:
+        if self._early:
+            self._early = [one for one in self._early if one[0] != slot]
         for key in [key for key in self.endpoints if key[0] == slot]:
             self._turns.disconnected(self.endpoints.pop(key).connection)
 
@@ -44,18 +104,31 @@ class ForwardedClients:
         member = None if self._membership.view is None else self._membership.view.member(Peer(CONNECTION_POINT, slot))
         return 0 if member is None else member.incarnation
 
-    def received(self, sender: int, message: FromClient) -> None:
-        """Handle frames that another connection point has forwarded for one of its clients."""
+    def received(self, sender: int, message: FromClient | ToClient) -> None:
+        """Handle a message from another connection point about a forwarded client."""
+        if isinstance(message, ToClient):
+            home = self.homes.get(message.client)
+            if home is not None and home.slot == sender:
+                home.client.received_from_home(message)
+        elif self._early is None:
+            self._from_client(sender, message)
+        else:
+            self._early.append((sender, message))
+
+    def _from_client(self, sender: int, message: FromClient) -> None:
         key = sender, message.client
         if message.identity is not None:
             self._last_number -= 1
-            self.endpoints[key] = ForwardedEndpoint(self, self._connections, self._last_number, key, message.identity)
+            kind = ForwardedSdkEndpoint if message.is_sdk else ForwardedEndpoint
+            self.endpoints[key] = kind(self, self._connections, self._last_number, key, message.identity)
             self._connections.accept(self.endpoints[key].connection)
         endpoint = self.endpoints.get(key)
         if endpoint is None:
             return  # the connection has already ended here
-        endpoint.is_starting = message.identity is not None
-        self._turns.submit(endpoint.connection, _decode_client_frames(message.data))
+        if message.is_full is None:
+            endpoint.submit(message, self._turns)
+        else:
+            self._connections.full(endpoint.connection.number, message.is_full)
         if message.ended:
             self.endpoints.pop(key, None)
             self._turns.disconnected(endpoint.connection)
@@ -63,6 +136,8 @@ class ForwardedClients:
 
 class ForwardedEndpoint(ClientEndpoint):
     """The endpoint, at the connection point that stores the session, of an MQTT client connected elsewhere."""
+
+    IS_MQTT = True
 
     def __init__(
         self,
@@ -75,52 +150,81 @@ class ForwardedEndpoint(ClientEndpoint):
         self._owner = owner
         self._key = key
         self.connection = connections.new(number, self, *identity)
-        self.connection.is_mqtt = True
-        self.is_starting = True
-        """Whether only the client's login frame (Hello) has been forwarded so far.
+        self.connection.is_mqtt = self.IS_MQTT
+        self._is_starting = False
+        """Whether only an MQTT client's login frame (Hello) has been forwarded so far.
 
         Any packets that the client sent before CONNACK come with the next frames.
         """
 
     @property
     def has_unsubmitted(self) -> bool:
-        return self.is_starting
+        return self._is_starting
+
+    def submit(self, message: FromClient, turns: Turns) -> None:
+        self._is_starting = message.identity is not None
+        turns.submit(self.connection, _decode_client_frames(message.data))
 
     def send(self, frame: ServerFrame) -> None:
-        self._relay([frame], ended=False)
+        self._relay(_encode([frame]))
 
     def close(self) -> None:
-        self._relay([], ended=True)
+        self._relay(b"", ended=True)
         self._owner.endpoints.pop(self._key, None)
 
-    def _relay(self, frames: list[ServerFrame], *, ended: bool) -> None:
+    def _relay(self, data: bytes, *, ended: bool = False, taken: int = 0) -> None:
         if self._owner.endpoints.get(self._key) is self:
             slot, number = self._key
-            self._owner.channel.send(slot, ToClient(number, _encode(frames), ended))
+            self._owner.channel.send(slot, ToClient(number, data, ended, taken))
+
+
+class ForwardedSdkEndpoint(ForwardedEndpoint):
+    """The endpoint, at the connection point that stores the session, of an SDK client connected elsewhere."""
+
+    IS_MQTT = False
+    _unacknowledged = 0
+
+    def submit(self, message: FromClient, turns: Turns) -> None:
+        self._unacknowledged += len(message.data)
+        turns.submit(self.connection, _decode_bodies(message.data))
+        self.set_paused(self.connection.paused)
+
+    def send(self, frame: ServerFrame) -> None:
+        self._relay(encode_frame(frame))
+
+    def set_paused(self, paused: bool) -> None:
+        if not paused and self._unacknowledged >= WINDOW_BYTES // 4:
+            self._relay(b"", taken=self._unacknowledged)
+            self._unacknowledged = 0
 
 
 class HomeChannel:
-    """The link from the connection point with an MQTT client's socket to the one that stores its session."""
+    """The link from the connection point with a client's socket to the one that stores the client's session."""
 
-    def __init__(self, owner: ForwardedClients, connection: Connection, slot: int, now_ms: int) -> None:
+    def __init__(self, owner: ForwardedClients, client: ForwardedSocket, slot: int) -> None:
         self._owner = owner
-        self._connection = connection
-        self._slot = slot
+        self.client = client
+        self.slot = slot
         self._incarnation = owner.incarnation(slot)
-        self._heard_ms = now_ms
+        owner.homes[client.connection.number] = self
 
-    def send(self, frames: list[ClientFrame], *, opens: bool = False, ended: bool = False) -> None:
-        """Forward the client's frames to the connection point that stores its session."""
-        connection = self._connection
+    @property
+    def is_replaced(self) -> bool:
+        """Whether the process that had the session when forwarding began is no longer a cluster member."""
+        return self._incarnation != self._owner.incarnation(self.slot)
+
+    def send(self, frames: Sequence[ClientFrame | bytes], *, opens: bool = False, ended: bool = False) -> int:
+        """Forward an MQTT client's frames or an SDK client's encoded frames, and return the size of the message."""
+        connection, data = self.client.connection, _encode(frames)
         identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
-        self._owner.channel.send(self._slot, FromClient(connection.number, _encode(frames), ended, identity))
+        self._owner.channel.send(
+            self.slot, FromClient(connection.number, data, ended, identity, not connection.is_mqtt)
+        )
+        return len(data)
 
-    def receive(self, message: ToClient, now_ms: int) -> list[ServerFrame]:
-        """Return the frames in a message from the connection point that stores the client's session."""
-        self._heard_ms = now_ms
-        return _decode_server_frames(message.data)
+    def set_full(self, full: bool) -> None:
+        """Report that the write buffer of the client's socket has filled up or drained."""
+        self._owner.channel.send(self.slot, FromClient(self.client.connection.number, b"", is_full=full))
 
-    def is_lost(self, now_ms: int, timeout_ms: int) -> bool:
-        """Return whether the session's connection point has died, or has been silent for longer than the timeout."""
-        self._heard_ms = self._heard_ms or now_ms  # the clock is 0 before the first Tick
-        return self._incarnation != self._owner.incarnation(self._slot) or now_ms - self._heard_ms > timeout_ms
+    def close(self) -> None:
+        self._owner.homes.pop(self.client.connection.number, None)

@@ -14,6 +14,7 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Connection, Refusal, Session
+from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
@@ -38,12 +39,20 @@ from cluster.wire import frames
 from cluster.wire.frames import Bye
 from cluster.wire.results import PUBLISHER_PREFIX
 
+HOLD_MS, ASK_AGAIN_MS = 4000, 200
+"""With shared ports: how long a login waits for its durable session's connection point, and how often it asks.
+
+A refused client would back off for up to seconds, and so return long after its session. HOLD_MS is shorter than the
+SDK's login timeout.
+"""
+
 
 class Login:
     """Turns an authenticated connection into a session."""
 
     def __init__(
         self,
+        clock: Clock,
         membership: Membership,
         table: ClientTable,
         out: Output,
@@ -59,7 +68,10 @@ class Login:
         takeovers: Takeovers,
     ) -> None:
         self._takeovers = takeovers
+        self._clock = clock
         self._flow = config.flow
+        self._is_shared = config.client_port.is_shared
+        self._hold_ms = min(HOLD_MS, config.client_limits.login_ms * 4 // 5) if self._is_shared else -1
         self._membership = membership
         self._table = table
         self._out = out
@@ -76,6 +88,8 @@ class Login:
         """The cluster is shutting down, so logins are refused."""
         self._asking: Counter[str] = Counter()
         """The number of unanswered requests to the coordinator for a durable session's location, by client id."""
+        self._held: dict[int, int] = {}
+        """When to ask again for each login that waits for its session's connection point, by connection number."""
         self._users: Counter[str] = Counter()
         """The number of connections, by user."""
 
@@ -111,6 +125,11 @@ class Login:
             self._connections.refuse(connection, refusal.bye)
             return None
         return connection
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether all logins are refused, because this connection point is leaving or the cluster is stopping."""
+        return self.stops or self._client_departure.moving is not None
 
     @property
     def takes_durable(self) -> bool:
@@ -251,6 +270,7 @@ class Login:
     def left(self, connection: Connection) -> None:
         """Cancel a closed connection's login attempt, and stop counting it towards its user's connection limit."""
         self._authentication.cancel(connection.number)
+        self._held.pop(connection.number, None)
         if connection.counted:
             _decrement(self._users, connection.counted)
 
@@ -267,6 +287,7 @@ class Login:
         waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
         self._out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
         self._asking.clear()  # the previous coordinator may never have replied
+        self._held.clear()
         for number, hello in asked:
             self._ask(number, hello)
         for session in self._table.by_client_id.values():
@@ -277,8 +298,15 @@ class Login:
         self._asking[hello.client_id] += 1
         self._out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
 
+    def tick(self) -> None:
+        """Ask again where the durable sessions of the waiting logins are stored."""
+        while self._held and self._held[number := next(iter(self._held))] <= self._clock.now_ms:
+            del self._held[number]
+            if (hello := self._table.connections[number].asked) is not None:
+                self._ask(number, hello)
+
     def home_found(self, message: HomeFound) -> Connection | None:
-        """Handle the location of a durable session: log the client in if it is here, otherwise redirect the client.
+        """Handle the location of a durable session: log the client in here, or redirect or forward the client.
 
         Return the connection if the client is now logged in.
         """
@@ -290,11 +318,19 @@ class Login:
             if home == self._membership.slot:
                 self._not_begun(client_id)
             return None
+        if self._is_shared and not self._is_member(home):
+            address = ""
+        is_away = home != self._membership.slot and not address
+        if is_away and self._clock.now_ms - connection.since_ms <= self._hold_ms and not self.is_closed:
+            self._held[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
+            return None
         connection.asked = None
         if home != self._membership.slot:
             if address:
-                connection.home = home
-                bye = Bye("redirect", f"the durable session lives at {Peer(CONNECTION_POINT, home)}", address)
+                # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
+                connection.home = None if self.is_closed else home
+                reason = f"the durable session lives at {Peer(CONNECTION_POINT, home)}"
+                bye = Bye("redirect", reason, "" if self._is_shared else address)
             elif home < 0:
                 bye = Bye("unavailable", "where the durable session lives is not known yet")
             else:
@@ -310,6 +346,9 @@ class Login:
             self._connections.refuse(connection, refusal.bye)
             return None
         return connection
+
+    def _is_member(self, slot: int) -> bool:
+        return self._membership.view is not None and slot in self._membership.view.connection_points
 
     def _not_begun(self, client_id: str) -> None:
         """Notify the coordinator that a durable session assigned to this connection point was never created.

@@ -40,7 +40,7 @@ class Sessions:
     ) -> None:
         self._limits = config.client_limits
         self._flow = config.flow
-        self._timing = config.timing
+        self._ping_ms = config.client_ping_ms
         self._stores = config.output.path is not None
         self._clock = clock
         self._membership = membership
@@ -105,7 +105,7 @@ class Sessions:
             frames.Welcome(
                 frames.VERSION,
                 session.key & SESSION_MASK if session.durable is None else session.durable.name,
-                self._timing.client_heartbeat_ms,
+                self._ping_ms,
                 window,
                 window_bytes,
                 self._limits.frame_bytes,

@@ -14,18 +14,20 @@ from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import SocketEndpoint
-from cluster.connection_point.clients.forwarded_clients import ForwardedClients, HomeChannel
+from cluster.connection_point.clients.forwarded_clients import (
+    HOME_LOST,
+    ForwardedClients,
+    HomeChannel,
+    decode_server_frames,
+)
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.messages import (
-    AboutClient,
-    AboutMetrics,
     ClientConnected,
     CloseClient,
-    FromClient,
     PauseClient,
     ResumeClient,
     SendClient,
@@ -36,7 +38,7 @@ from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Bye, ClientFrame, ServerFrame, Welcome
+from cluster.wire.frames import Bye, ClientFrame, Move, ServerFrame, Welcome
 
 SILENT_HEARTBEATS = 3
 """A proxied MQTT client is disconnected if its session's connection point is silent for this many heartbeats."""
@@ -114,15 +116,6 @@ class MqttClients:
             if endpoint.tick(now_ms):
                 self._sweep.rest(endpoint.connection.number)
 
-    def relayed(self, sender: int, content: AboutClient | AboutMetrics) -> None:
-        """Handle a message from another connection point about a forwarded client or the `$SYS` metrics."""
-        if isinstance(content, FromClient):
-            self.forwarded.received(sender, content)
-        elif not isinstance(content, ToClient):
-            self.system_topics.received(sender, content)
-        elif (endpoint := self.clients.get(content.client)) is not None and endpoint.connection.home == sender:
-            endpoint.received_from_home(content)
-
 
 class MqttEndpoint(SocketEndpoint):
     """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
@@ -141,6 +134,7 @@ class MqttEndpoint(SocketEndpoint):
         """
         self.connection.is_mqtt = self.connection.is_translated = True
         self._home: HomeChannel | None = None
+        self._home_heard_ms = 0
         self._is_paused = self._is_disconnected = self._sent_goodbye = False
         self._is_reading = True
 
@@ -194,7 +188,8 @@ class MqttEndpoint(SocketEndpoint):
         if home is None or hello is None or self._link.is_over:
             self._close_socket()
             return
-        self._home = HomeChannel(owner.forwarded, self.connection, home, owner.clock.now_ms)
+        self._home = HomeChannel(owner.forwarded, self, home)
+        self._home_heard_ms = owner.clock.now_ms
         self._home.send([hello], opens=True)
         self.set_paused(False)
 
@@ -217,14 +212,17 @@ class MqttEndpoint(SocketEndpoint):
 
     def received_from_home(self, message: ToClient) -> None:
         """Handle the frames for this client from the connection point that stores its session."""
-        assert self._home is not None, "a message for a client that is not forwarded"
-        for frame in self._home.receive(message, self._owner.clock.now_ms):
+        self._home_heard_ms = self._owner.clock.now_ms
+        for frame in decode_server_frames(message.data) if message.data else ():
             self._translate(frame)
         if message.ended:
-            self._lose_home("the link to the connection point with this session was interrupted")
+            self.lose_home("the link to the connection point with this session was interrupted")
             self._sent_goodbye = True
 
-    def _lose_home(self, reason: str) -> None:
+    def move(self, addresses: list[str]) -> None:
+        self._translate(Move(addresses))
+
+    def lose_home(self, reason: str) -> None:
         if not self._link.is_over:
             self._link.log("connection closed", reason)
             self._translate(Bye("unavailable", reason))
@@ -280,6 +278,8 @@ class MqttEndpoint(SocketEndpoint):
         if not self._is_disconnected:
             self._is_disconnected = True
             self._owner.out.append(CloseClient(self._number))
+        if self._home is not None:
+            self._home.close()
         self._owner.clients.pop(self._number, None)
         self._owner.connections.sockets.pop(self._number, None)
 
@@ -296,8 +296,10 @@ class MqttEndpoint(SocketEndpoint):
             permission = owner.gate.permission(login.permission.user, login.guest, login.client_name)
             if values is not None and permission is not None:
                 protocol.send_metrics(values, permission.admits)
-        if self._home is not None and self._home.is_lost(now_ms, owner.home_timeout_ms):
-            self._lose_home("the connection point with this session does not respond")
+        if self._home is not None:
+            self._home_heard_ms = self._home_heard_ms or now_ms  # the clock is 0 before the first Tick
+            if now_ms - self._home_heard_ms > owner.home_timeout_ms:
+                self.lose_home(HOME_LOST)
         if link.is_over or link.to_client:
             owner.pending[self._number] = self
         return not link.wants_metrics and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

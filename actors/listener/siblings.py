@@ -1,0 +1,68 @@
+"""Lets the connection points of one cluster find each other on a machine, without the coordinator.
+
+Each process announces a fact by binding an abstract Unix socket that is named after it. Like a port, such a name
+belongs to one network namespace, and the kernel releases it when its process dies. Abstract sockets exist only on
+Linux.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import hashlib
+import hmac
+import secrets
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+SOCKET_TABLE = Path("/proc/net/unix")
+LOCK_ATTEMPTS, LOCK_PAUSE_S = 500, 0.01
+
+
+class Siblings:
+    """The connection points on this machine that have the same cluster secret."""
+
+    def __init__(self, secret: bytes) -> None:
+        self._secret = secret
+
+    def announce(self, fact: str) -> socket.socket:
+        """Announce a fact until the returned socket is closed. Raises OSError."""
+        return _bound(self._prefix(fact) + secrets.token_hex(8))
+
+    def is_announced(self, fact: str) -> bool:
+        """Return whether any connection point of this cluster on this machine announces the fact. Raises OSError."""
+        return f" @{self._prefix(fact)}".encode() in SOCKET_TABLE.read_bytes()
+
+    def _prefix(self, fact: str) -> str:
+        return f"kittiwake/{hmac.new(self._secret, f'sibling {fact}'.encode(), hashlib.sha256).hexdigest()[:32]}/"
+
+
+@contextlib.asynccontextmanager
+async def port_lock(port: int) -> AsyncIterator[None]:
+    """Exclude the connection points of all clusters on this machine from binding the port. Raises OSError."""
+    for _ in range(LOCK_ATTEMPTS):
+        try:
+            lock = _bound(f"kittiwake/port/{port}")
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            await asyncio.sleep(LOCK_PAUSE_S)
+        else:
+            with lock:
+                yield
+            return
+    raise OSError(errno.EADDRINUSE, "another process does not finish binding the port")
+
+
+def _bound(name: str) -> socket.socket:
+    if not SOCKET_TABLE.exists():
+        raise OSError(errno.ENOTSUP, "client_port.shared needs Linux")
+    marker = socket.socket(socket.AF_UNIX)
+    try:
+        marker.bind(f"\0{name}")
+    except OSError:
+        marker.close()
+        raise
+    return marker
