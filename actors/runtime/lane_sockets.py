@@ -10,6 +10,7 @@ The CA must therefore sign no other certificates.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 import socket
@@ -22,6 +23,11 @@ from cluster.errors import ConfigError
 
 CONNECT_S = 5.0
 """Timeout for connecting to a peer process, including TLS. The kernel alone would wait two minutes for a dead host."""
+SILENT_MS = 3000
+"""A connection to another machine is closed when sent data has not been acknowledged by its kernel for this long.
+
+The kernel would otherwise retransmit for 15 minutes, with pauses that grow to two minutes.
+"""
 REASONS_LOGGED = 100
 """Maximum number of distinct TLS failures that one process logs."""
 
@@ -72,6 +78,12 @@ class LaneSockets:
 
     async def connect(self, make: MakeProtocol, host: str, port: int) -> asyncio.Transport:
         """Connect to a peer process and return the transport. Raises OSError, also for a timeout or a TLS failure."""
+        transport = await self._connect(make, host, port)
+        if not transport.is_closing():
+            _limit_silence(transport.get_extra_info("socket"))
+        return transport
+
+    async def _connect(self, make: MakeProtocol, host: str, port: int) -> asyncio.Transport:
         async with asyncio.timeout(CONNECT_S):
             if self._settings.tls is None:
                 return (await self._loop.create_connection(make, host, port))[0]
@@ -93,6 +105,7 @@ class LaneSockets:
         host = "a peer"
         try:
             host = accepted.getpeername()[0]
+            _limit_silence(accepted)
             context = self._context(accepted, server=True)
             timeout_s = None if context is None else CONNECT_S
             await self._loop.connect_accepted_socket(make, accepted, ssl=context, ssl_handshake_timeout=timeout_s)
@@ -116,6 +129,12 @@ class LaneSockets:
         if failure not in self._logged and len(self._logged) < REASONS_LOGGED:
             self._logged.add(failure)
             log.error("no TLS connection with %s: %s; check the files in lanes.tls on both machines", *failure)
+
+
+def _limit_silence(connection: socket.socket) -> None:
+    with contextlib.suppress(OSError):  # the connection is already closed
+        if hasattr(socket, "TCP_USER_TIMEOUT") and connection.getsockname()[0] != connection.getpeername()[0]:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENT_MS)
 
 
 def lane_context(files: LaneTls, *, server: bool) -> ssl.SSLContext:

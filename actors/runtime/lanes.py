@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Any, Protocol
+
+import msgspec
 
 from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from cluster.config import LaneSettings
 from cluster.messages import (
     COORDINATOR,
+    COORDINATOR_PEER,
     OPERATOR,
     Event,
     Flushed,
@@ -92,6 +96,9 @@ class Lanes:
 
         The peer may connect again only with a higher one.
         """
+        self._muted: dict[Peer, int] = {}  # the highest incarnation of each peer whose messages are discarded
+        self.on_refused: Callable[[], None] = lambda: None
+        """Called when the coordinator refuses this process, because it is no longer a member of the cluster."""
         self._flushing = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
@@ -187,6 +194,49 @@ class Lanes:
             self._drop(link, "it is gone")
             self._dispatch(LaneDown(member.peer))
 
+    def mute(self, member: Member) -> None:
+        """Discard a peer process's messages from now on, without closing the link yet."""
+        self._muted[member.peer] = max(member.incarnation, self._muted.get(member.peer, 0))
+
+    def follow_coordinator(self, term: int, host: str, port: int) -> None:
+        """Connect to the coordinator of this term (incarnation) at this address, and refuse all earlier ones."""
+        link = self.links.get(COORDINATOR_PEER)
+        if link is None or link.member is None:
+            return
+        if term < link.identity.incarnation or term <= self._gone.get(COORDINATOR_PEER, 0):
+            return
+        self._gone[COORDINATOR_PEER] = term - 1
+        former, link.member = link.member, msgspec.structs.replace(link.member, host=host, port=port)
+        if link.protocol is not None:
+            if link.identity.incarnation < term:
+                link.protocol.abort("another coordinator has taken over")
+        elif link.member != former:
+            if link.dialling is not None:
+                link.dialling.cancel()  # it may wait seconds for a lost machine
+            link.dialling = self._run(self._dial(link))
+
+    async def announce(self, member: Member, address: tuple[str, int]) -> None:
+        """Report this coordinator's term and address to a slice. Raises OSError if the slice is unreachable."""
+        closed = asyncio.Event()
+        transport = await self._sockets.connect(
+            lambda: LaneProtocol(
+                self._own,
+                self._secret,
+                target=Identity(*member.peer, member.incarnation),
+                received=lambda _: 0,
+                up=lambda *_: None,
+                frames=lambda *_: None,
+                down=lambda *_: closed.set(),
+                listens_at=address,
+            ),
+            member.host,
+            member.port,
+        )
+        try:
+            await closed.wait()
+        finally:
+            transport.abort()
+
     def _drop(self, link: PeerLink, reason: str) -> None:
         self.links.pop(link.peer, None)
         self._dirty.pop(link.peer, None)
@@ -227,6 +277,10 @@ class Lanes:
         return link.lane.received if link.identity == other else None  # None rejects an older incarnation
 
     def _up(self, protocol: LaneProtocol, other: Identity, peer_received: int) -> None:
+        if other.layer == COORDINATOR and protocol.listens_at is not None:
+            protocol.close()
+            self.follow_coordinator(other.incarnation, *protocol.listens_at)
+            return
         link = self.links.get(other.peer)
         member = None
         if link is not None and link.identity != other:
@@ -251,6 +305,8 @@ class Lanes:
         if link is None:
             return  # a newer connection has replaced this one
         peer = link.peer
+        if self._muted and link.identity.incarnation <= self._muted.get(peer, 0):
+            return
         self._dirty[peer] = link
         first_ns = 0  # when the first message of this read began to be processed
         try:
@@ -311,6 +367,8 @@ class Lanes:
         self._waiting.pop(protocol, None)  # unacknowledged, so the peer will retransmit them
         link = self._owners.pop(protocol, None)
         if link is None:
+            if protocol.refused_by is not None and protocol.refused_by.layer == COORDINATOR:
+                self.on_refused()
             if not self._owner.is_stopped:
                 self._redial_unconnected(reason)
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Protocol
 
 from cluster.messages import Instruction, Peer, Store
@@ -24,8 +25,11 @@ class Supervisor(Protocol):
         """Kill a process immediately, even if it is unresponsive."""
         ...
 
-    def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
-        """Durably save the coordinator's state and a scaling history entry. An exception stops the coordinator."""
+    def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> asyncio.Future[None] | None:
+        """Durably save the coordinator's state and a scaling history entry. An exception stops the coordinator.
+
+        Returns a future if the write completes later.
+        """
         ...
 
 

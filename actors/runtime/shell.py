@@ -7,8 +7,8 @@ heartbeats stay on time. A process that was idle ends its turn as soon as it has
 
 A state machine that raises an exception is never used again: the shell logs the error and calls `failed`.
 
-If the coordinator's state cannot be persisted because the disk is full or the store is unavailable, all later
-instructions wait, since they may depend on that state. Only admin queries and the shutdown notice for clients
+While the coordinator's state is being written to an external store, or cannot be written because the disk is full, all
+later instructions wait, since they may depend on that state. Only admin queries and the shutdown notice for clients
 bypass that queue.
 """
 
@@ -351,6 +351,8 @@ class Shell:
             # The reply to a request that changed the state follows its Persist, so it must wait too.
             if self._postponed and (len(self._postponed) > waited or not _needs_no_disk(instruction)):
                 self._postponed.append(instruction)
+                if isinstance(instruction, Disconnect):
+                    self.lanes.mute(instruction.member)  # the state machine already regards that process as gone
             # Fast path for the three most common instructions: `match` is five times slower than isinstance.
             elif isinstance(instruction, Send):
                 self.lanes.send(instruction.peer, encode_message(instruction.message))
@@ -416,15 +418,28 @@ class Shell:
     def _persist(self, instruction: Persist) -> None:
         assert self.supervisor is not None, "only the coordinator has a memory"
         try:
-            self.supervisor.persist(instruction.memory, instruction.entry)
+            writing = self.supervisor.persist(instruction.memory, instruction.entry)
         except Exception as error:
             if not must_wait(error, self.directory):
                 raise
             self.store_wait.begin(error)
             self._postponed.append(instruction)
-            self._loop.call_later(RETRY_S, self._execute_postponed)
+            self._loop.call_later(RETRY_S, self._persist_again)
+        else:
+            if writing is not None:
+                self._postponed.append(instruction)
+                writing.add_done_callback(self._persisted)
 
-    def _execute_postponed(self) -> None:
+    def _persisted(self, writing: asyncio.Future[None]) -> None:
+        if writing.cancelled() or self.is_stopped:
+            return
+        if (error := writing.exception()) is not None:
+            self._fail(error)
+            return
+        postponed, self._postponed = self._postponed[1:], []
+        self.act(lambda: postponed)
+
+    def _persist_again(self) -> None:
         if self.is_stopped:
             return
         postponed, self._postponed = self._postponed, []

@@ -19,10 +19,12 @@ from actors.listener.open_files import fit_to_open_files
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
 from actors.runtime.authenticating import Authenticator
+from actors.runtime.following import CoordinatorFollower
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
 from actors.storage.database import StoreError
+from actors.storage.lease import find_coordinator
 from actors.storage.session_store import DeadLetters, SessionStore, Writer, dead_letters_path, sessions_path
 from cluster.client.address import EVERYWHERE
 from cluster.config import Config
@@ -63,13 +65,15 @@ class Clocked:
     """Gives the coordinator the current time before each event, so that it measures durations to the millisecond.
 
     The clock is frozen while a write waits. The coordinator's instructions are held back then, and it would
-    otherwise replace healthy slices for not replying.
+    otherwise replace healthy slices for not replying. The clock resumes where it stopped, so no timeout expires then.
     """
 
     def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
         self._machine = machine
         self._measures = measures
         self._now_ms = 0
+        self._frozen_at_ms = 0
+        self._behind_ms = 0  # the total time for which the clock was frozen
         self.waiting = WritesWait("")
 
     def handle(self, event: Event) -> list[Instruction]:
@@ -77,13 +81,16 @@ class Clocked:
         if isinstance(event, Tick) and self._measures is not None and self._measures.due(event.now_ms):
             self._measures.report({}, event.now_ms)  # the report is not sent anywhere; the exporter reads the totals
         if isinstance(event, WritesWait):
-            self.waiting = event
+            if self.waiting.cause:
+                self._behind_ms += time.monotonic_ns() // 1_000_000 - self._frozen_at_ms
+            self.waiting, self._frozen_at_ms = event, time.monotonic_ns() // 1_000_000
             self._machine.process = {**(self._machine.process or {}), **event.gauges()}
-        if self.waiting.cause and isinstance(event, Tick):
-            return []
-        if self.waiting.cause or isinstance(event, Tick | Drained):
+        if isinstance(event, Tick):
+            tick = event._replace(now_ms=event.now_ms - self._behind_ms)
+            return [] if self.waiting.cause else self._machine.handle(tick)
+        if self.waiting.cause or isinstance(event, Drained):
             return self._machine.handle(event)
-        now_ms = time.monotonic_ns() // 1_000_000
+        now_ms = time.monotonic_ns() // 1_000_000 - self._behind_ms
         if now_ms == self._now_ms:
             return self._machine.handle(event)
         self._now_ms = now_ms
@@ -105,7 +112,7 @@ async def start_coordinator(
     """Start the coordinator's state machine, and return its I/O driver and the address that broker processes dial.
 
     Args:
-        port: The lane port, or 0 for any free port. A successor reuses its predecessor's port, which slices redial.
+        port: The lane port, or 0 for any free port.
         incarnation: Must be higher than that of any earlier coordinator.
         supervisor: Creates the supervisor that starts and stops processes.
         config: Provides the metrics settings and the data directory. None disables metrics.
@@ -237,6 +244,7 @@ async def start_role(
         shell.perform(role.handle(restored))
     any_incarnation = 0
     shell.perform([Connect(Member(*COORDINATOR_PEER, any_incarnation, *coordinator))])
+    shell.companions.append(CoordinatorFollower(shell, lambda: find_coordinator(config, secret), failed))
     return shell, role, clients_connect_to
 
 

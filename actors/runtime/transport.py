@@ -6,7 +6,7 @@ prove that they know the cluster's secret without sending it:
     dialler  -> Call(layer, slot, incarnation, target, nonce)
     listener -> Challenge(incarnation, nonce, proof)      proof: HMAC-SHA256 over both nonces and both identities
     dialler  -> CallerProof(proof, received)              received: the last lane sequence received, for resuming
-    listener -> LaneReady(received)
+    listener -> LaneReady(received)                       or REFUSED, if the dialler has been replaced
 
 An unauthenticated peer can make the process buffer at most one 4 kB frame for 5 s. Encryption is the job of
 `lane_sockets.py`.
@@ -33,6 +33,7 @@ HANDSHAKE_S = 5.0
 FRAME_BYTES = 256 << 20
 """Sanity limit on the frame size. The largest real frame is one batch with its matches."""
 NONCE_BYTES = 32
+REFUSED = -1
 
 
 class Identity(NamedTuple):
@@ -59,6 +60,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
     target_slot: int
     target_incarnation: int
     nonce: bytes
+    listens_at: tuple[str, int] | None = None
+    """Set by a new coordinator that calls only to announce its address."""
 
 
 class Challenge(msgspec.Struct, array_like=True, frozen=True):
@@ -111,6 +114,7 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         up: Called after the handshake with the peer's identity and the last sequence that it has received.
         frames: Called with the bodies of complete lane frames.
         down: Called with the reason when the connection closes, even if the handshake never completed.
+        listens_at: The address that a dialling coordinator announces.
     """
 
     def __init__(
@@ -123,7 +127,11 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         up: Callable[[LaneProtocol, Identity, int], None],
         frames: Callable[[LaneProtocol, list[bytes]], None],
         down: Callable[[LaneProtocol, str], None],
+        listens_at: tuple[str, int] | None = None,
     ) -> None:
+        self.listens_at = listens_at
+        self.refused_by: Identity | None = None
+        """The listener, if it has authenticated this process and refused it as replaced."""
         self._own = own
         self._secret = secret
         self._target = target
@@ -145,7 +153,7 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         self._transport = transport
         self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort, "no handshake in time")
         if self._target is not None:
-            transport.write(framed(_encode(Call(*self._own, *self._target, self._nonce))))
+            transport.write(framed(_encode(Call(*self._own, *self._target, self._nonce, self.listens_at))))
 
     def data_received(self, data: bytes) -> None:
         """Advance the handshake, and pass the complete frames that follow it to the `frames` callback."""
@@ -187,10 +195,15 @@ class LaneProtocol(Pausable, asyncio.Protocol):
             self._called(decode(_call, body))
         elif self._target is None and not self._answered:
             self._proved(decode(_answer, body))
+        elif self._target is None:
+            raise CodecError(self._reason)  # a refused dialler has sent more
         elif self._other is None:
             self._challenged(decode(_challenge, body))
+        elif (received := decode(_ready, body).received) == REFUSED:
+            self.refused_by = self._other
+            raise CodecError(f"refused by {self._other.peer}")
         else:
-            self._ready(decode(_ready, body).received)
+            self._ready(received)
 
     def _write(self, message: msgspec.Struct) -> None:
         assert self._transport is not None, "written before the connection"
@@ -212,6 +225,7 @@ class LaneProtocol(Pausable, asyncio.Protocol):
             raise CodecError(f"a nonce of {len(call.nonce)} bytes")
         self._other = Identity(call.layer, call.slot, call.incarnation)
         self._other_nonce = call.nonce
+        self.listens_at = call.listens_at
         self._write(Challenge(self._own.incarnation, self._nonce, self._proof("listener")))
 
     def _challenged(self, challenge: Challenge) -> None:
@@ -233,7 +247,10 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         self._answered = True
         received = self._received(self._other)
         if received is None:
-            raise CodecError(f"{self._other} is fenced")
+            self._reason = f"{self._other} is fenced"
+            self._write(LaneReady(REFUSED))
+            self.close()
+            return
         self._write(LaneReady(received))
         self._ready(answer.received)
 

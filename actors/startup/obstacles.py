@@ -24,7 +24,7 @@ from actors.startup.process_table import all_pids, listeners, parent_of
 from actors.startup.run_files import is_process, read_run_file, running
 from actors.storage.database import lock_left_at
 from actors.storage.locks import UNSUPPORTED
-from actors.supervision.succession import LOCK_FILE
+from actors.supervision.lock_succession import LOCK_FILE
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 

@@ -1,14 +1,17 @@
 """The coordinator's persistent state: `coordinator.db` in the data directory, an SQLite file with mode 0600.
 
 Each write is atomic and survives a crash or power loss. The state is a single row that each write replaces. The history
-keeps the last HISTORY scaling operations.
+keeps the last HISTORY scaling operations. The autoscaler's state is a JSON file beside the database.
+
+`postgres_coordinator.py` keeps the same state in an external store.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -34,6 +37,37 @@ CREATE TABLE IF NOT EXISTS lives (number INTEGER PRIMARY KEY, port INTEGER NOT N
 """
 
 
+AUTOSCALER_FILE = "autoscaler.json"
+
+
+class AutoscalerStore(Protocol):
+    """Keeps the autoscaler's state, such as its mode and whether it is paused, as a JSON document."""
+
+    def read_autoscaler(self) -> bytes | None:
+        """Return the saved state, or None if there is none. Raises OSError."""
+        ...
+
+    def write_autoscaler(self, state: bytes) -> None:
+        """Save the state atomically. May block, and may be called from any thread. Raises OSError."""
+        ...
+
+
+class StateStore(AutoscalerStore, Protocol):
+    """The store that the active coordinator uses from its event loop. `CoordinatorStore` documents the methods."""
+
+    def read(self) -> tuple[StoredState | None, list[Operation]]: ...
+
+    def write(self, memory: bytes, entry: tuple[int, bytes] | None) -> asyncio.Future[None] | None:
+        """Return None if the write is durable already, or else a future that is done once it is."""
+        ...
+
+    def call(self, process: str, actor: str) -> None: ...
+
+    def called(self, process: str) -> str | None: ...
+
+    def close(self) -> None: ...
+
+
 def store_path(directory: Path) -> Path:
     return directory / "coordinator.db"
 
@@ -54,15 +88,32 @@ def _remove(path: Path) -> None:
         path.with_name(old).unlink(missing_ok=True)
 
 
-class CoordinatorStore:
+class AutoscalerFile:
+    """The `AutoscalerStore` in a data directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self._autoscaler_path = directory / AUTOSCALER_FILE
+
+    def read_autoscaler(self) -> bytes | None:
+        return self._autoscaler_path.read_bytes() if self._autoscaler_path.exists() else None
+
+    def write_autoscaler(self, state: bytes) -> None:
+        temporary = self._autoscaler_path.with_suffix(".new")
+        temporary.write_bytes(state)
+        temporary.replace(self._autoscaler_path)
+
+
+class CoordinatorStore(AutoscalerFile):
     """The coordinator's open database, locked exclusively until `close`."""
 
     def __init__(self, path: Path, *, fresh: bool = False) -> None:
-        """Open or create the database, deleting the old one first if `fresh` is set. Raises StoreError."""
+        """Open or create the database, after deleting all old state if `fresh` is set. Raises StoreError."""
+        super().__init__(path.parent)
         self._path = path
         try:
             if fresh:
                 _remove(path)
+                self._autoscaler_path.unlink(missing_ok=True)
         except (OSError, sqlite3.Error) as error:
             raise StoreError(f"{path}: {error}") from error
         self._database = open_database(path, FORMAT, _OPEN, timeout_s=1.0)

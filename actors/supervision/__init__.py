@@ -3,8 +3,11 @@
 roles               the actor of a slice
 coordinator         the actor of the coordinator, active or on standby
 active_coordinator  what the active coordinator runs
-succession          the lock that elects the active coordinator
-standby             keeps a standby coordinator running
+succession          the interface of the election of the active coordinator
+lock_succession     the election by a file lock
+standby             keeps a standby coordinator on the same machine
+lease_succession    the election by a lease in the external store
+remote_standby      keeps a standby coordinator on another machine
 supervisor          starts, monitors and stops slices
 spares              the pool of preloaded slice processes
 autoscaling         runs the autoscaler in the coordinator's process

@@ -1,4 +1,4 @@
-"""The active coordinator, which runs in the process that holds the leader election lock (`succession.py`).
+"""The active coordinator, which runs in the process that has won the election (`succession.py`).
 
 The standby also imports this module in advance, so that a takeover has nothing left to load.
 """
@@ -6,26 +6,25 @@ The standby also imports this module in advance, so that a takeover has nothing 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import functools
-import os
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import ray
 
+from actors.runtime.following import announce
 from actors.runtime.node import available_cores
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator
+from actors.storage.lease import Candidate
 from actors.storage.session_store import delete_sessions
-from actors.storage.store import CoordinatorStore, store_path
+from actors.storage.waiting import StoreWait
 from actors.supervision.node_watch import NodeWatch
-from actors.supervision.processes import actor_options, cores_of_nodes, leave, list_nodes, node_address, node_id
+from actors.supervision.processes import actor_options, cores_of_nodes, leave, list_nodes
 from actors.supervision.roles import RoleActor
 from actors.supervision.spare_pools import SparePools
-from actors.supervision.standby import Standby
-from actors.supervision.succession import Succession, wait_for_port
+from actors.supervision.succession import StandbyActors, Succession, wait_for_port
 from actors.supervision.supervisor import RaySupervisor
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
@@ -37,10 +36,8 @@ if TYPE_CHECKING:
 
 GOODBYE_S = 1.0
 """How long to wait for connection points to acknowledge the shutdown notice."""
-PORT_S = 1.0
-"""How long a coordinator that takes over waits for its predecessor's listening port to become free."""
-SERVING_S = 0.2
-"""Interval between checks whether the cluster is serving."""
+CALM_S = 10.0
+"""The longest that a new coordinator delays its standby to leave the CPU to a recovery."""
 METRICS_PORT_S = 0.2
 """How long to wait for the metrics port before falling back to another one."""
 
@@ -53,7 +50,8 @@ class ActiveCoordinator:
         host: The address to listen on, or None for the node's address.
         own: Whether Ray was started only for this cluster.
         policy: The scaling policy as JSON, or None for no autoscaler.
-        standby: Creates the Standby, given a callback for the standby's pid. None disables the standby.
+        process: This process.
+        make_standby: Creates a coordinator actor with the given name on the given Ray node. Blocking.
     """
 
     def __init__(
@@ -66,7 +64,8 @@ class ActiveCoordinator:
         own: bool,
         policy: bytes | None,
         succession: Succession,
-        standby: Callable[[Callable[[int | None], None]], Standby] | None,
+        process: Candidate,
+        make_standby: Callable[[str, str], Any],
     ) -> None:
         self._settings = settings
         self._config = config
@@ -75,43 +74,50 @@ class ActiveCoordinator:
         self._own = own
         self._policy = policy
         self._succession = succession
-        self._standby = standby
-        self._keeping: asyncio.Task[None] | None = None
+        self._make_standby = make_standby
+        self.process = process
+        self.standby: Candidate | None = None
+        """The standby coordinator, while one is ready to take over."""
+        self._tasks: list[asyncio.Task[None]] = []
 
     async def begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
         """Listen for broker processes, start them or adopt the running ones, and return the listening address.
 
         Args:
             fresh: Discard the state of an earlier cluster.
-            running_on: This is a takeover: the slices are still running and redial the previous coordinator's port.
+            running_on: This is a takeover: the slices are still running.
             first: Names and actors of the processes that the launcher started for the first slices.
         """
         settings = self._settings
-        store = self._open_store(fresh)
-        former, port = store.last_incarnation()
-        incarnation = former + 1
-        self._machine = Coordinator(settings, *store.read(), cold=not running_on, awaits_users=not running_on)
-        self._machine.process = {"pid": os.getpid(), "incarnation": incarnation}
-        host = self._host or node_address()
+        self._store, incarnation = await self._succession.open_store(fresh=fresh)
+        if fresh:
+            await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings.directory))
+        stored, history = self._store.read()
+        members = [] if stored is None or stored.view is None else [*stored.view.members, *stored.leaving]
+        self._machine = Coordinator(settings, stored, history, cold=not running_on, awaits_users=not running_on)
+        self._machine.process = {"pid": self.process.pid, "host": self.process.host, "incarnation": incarnation}
+        host, port = self.process.host, 0
         if running_on:
-            await wait_for_port(host, port, PORT_S)
+            port = await self._succession.choose_port(host)
             if settings.metrics.enabled:
                 await wait_for_port(settings.metrics.host, settings.metrics.port, METRICS_PORT_S)
         anywhere = settings.ray.spares if self._own else 0  # on an existing Ray cluster, each node has its own
         self._spares = SparePools(
-            anywhere, incarnation, self._make_process, ray.kill, lambda: self._machine.calm, first
+            anywhere, incarnation, self._make_process, self._kill, lambda: self._machine.calm, first
         )
         self._nodes = NodeWatch(lambda: list_nodes(settings.ray.cpus_per_role), self._spares)
         if not self._own:
             self._machine.handle(await self._nodes.first_report())
+            if self._succession.silent_node is not None:
+                self._machine.machines.presume_silent(self._succession.silent_node)
         autoscaling = self._make_autoscaling()
         self._shell, address = await start_coordinator(
             self._machine,
             self._secret,
             host=host,
-            port=port if running_on else 0,
+            port=port,
             incarnation=incarnation,
-            supervisor=functools.partial(self._make_supervisor, store, incarnation),
+            supervisor=self._make_supervisor,
             failed=leave,
             config=settings,
             more=lambda: iter(()) if autoscaling is None else autoscaling.series(),
@@ -121,25 +127,26 @@ class ActiveCoordinator:
         if autoscaling is not None:
             autoscaling.begin(self._shell)
         if running_on:
+            self._run(announce(self._shell, members, address))
             for peer, number in self._machine.processes():
                 self._supervisor.watch(peer, number)
-            self._spares.begin(await self._supervisor.spares(self._machine.processes()))
+            self._run(self._adopt_spares())
         else:
             self._spares.begin()
-        if self._standby is not None and self._succession.lockable:
-            self._keeping = asyncio.get_running_loop().create_task(self._keep(self._standby(self._stands_by)))
+        self._run(self._succession.keep_standby(self._standby_actors()))
         return address
 
-    def _open_store(self, fresh: bool) -> CoordinatorStore:
-        """Open the coordinator's store. With `fresh`, clear it and delete the session and autoscaler state."""
-        directory = self._settings.directory
-        store = CoordinatorStore(store_path(directory), fresh=fresh)
-        if fresh:
-            from actors.supervision.autoscaling import delete_autoscaler_state
+    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.append(asyncio.create_task(work))
 
-            delete_sessions(directory)
-            delete_autoscaler_state(directory)
-        return store
+    async def _adopt_spares(self) -> None:
+        self._spares.begin(await self._supervisor.spares(self._machine.processes()))
+
+    def _kill(self, actor: Any) -> None:
+        """Kill a spare or a standby, but not while a successor may have taken over and be using it. Blocking."""
+        while not self._succession.is_confirmed:
+            time.sleep(0.1)
+        ray.kill(actor)
 
     def _make_process(self, name: str, node: str) -> Any:
         """Create a Ray actor that can become a broker process of any layer. Blocking."""
@@ -147,18 +154,15 @@ class ActiveCoordinator:
         options = actor_options(name, self._settings, self._own, on=node)
         return ray.remote(RoleActor).options(**options).remote(writes_output)
 
-    def _make_supervisor(
-        self, store: CoordinatorStore, incarnation: int, shell: Shell, address: tuple[str, int]
-    ) -> RaySupervisor:
+    def _make_supervisor(self, shell: Shell, address: tuple[str, int]) -> RaySupervisor:
         """Record this process as the active coordinator, and return the supervisor for the broker processes."""
 
         async def start(actor: Any, peer: Peer, number: int, client_address: str) -> None:
             identity = (peer.layer, peer.slot, number)
             await actor.start.remote(*identity, self._config, self._secret, address, self._host, client_address)
 
-        store.begin_incarnation(incarnation, address[1])
-        self._succession.begin(node_id())
-        self._supervisor = RaySupervisor(shell, store, self._make_process, start, address[0], self._spares)
+        self._succession.begin(address, shell.store_wait)
+        self._supervisor = RaySupervisor(shell, self._store, self._make_process, start, address[0], self._spares)
         return self._supervisor
 
     def _make_autoscaling(self) -> Autoscaling | None:
@@ -169,19 +173,47 @@ class ActiveCoordinator:
 
         policy = msgspec.json.decode(self._policy, type=ScalingPolicy)
         return Autoscaling(
-            self._machine, policy, self._settings.directory, placeable=self._free_slices, cores=self._cores
+            self._machine,
+            policy,
+            self._settings.directory,
+            placeable=self._free_slices,
+            cores=self._cores,
+            store=self._store,
         )
 
-    async def _keep(self, standby: Standby) -> None:
-        """Keep a standby coordinator running. It starts only once the cluster is serving, so as not to slow startup."""
-        while self._machine.state is not State.SERVING:
-            await asyncio.sleep(SERVING_S)
-        await standby.run()
+    def _standby_actors(self) -> StandbyActors:
+        calm_by_s = time.monotonic() + CALM_S
+        return StandbyActors(
+            find=ray.get_actor,
+            make=self._make_standby,
+            kill=self._kill,
+            names=ray.util.list_named_actors,
+            nodes=self._standby_nodes,
+            may_create=lambda: (
+                self._machine.calm or (self._machine.state is State.SERVING and time.monotonic() > calm_by_s)
+            ),
+            on_change=self._stands_by,
+        )
 
-    def _stands_by(self, pid: int | None) -> None:
-        known = dict(self._machine.process or {})
-        known.pop("standby_pid", None)
-        self._machine.process = known if pid is None else {**known, "standby_pid": pid}
+    def _standby_nodes(self) -> list[str]:
+        if self._own:  # there is only this machine
+            return [self.process.node] if self._settings.ray.spares else []
+        others = [one for one in self._machine.machines.eligible() if not one.node.is_local and not one.node.is_head]
+        return [one.id for one in sorted(others, key=lambda one: one.address == self.process.host)]
+
+    def _stands_by(self, standby: Candidate | None) -> None:
+        self.standby = standby
+        known = {key: value for key, value in (self._machine.process or {}).items() if not key.startswith("standby_")}
+        if standby is not None:
+            known |= {"standby_pid": standby.pid, "standby_host": standby.host}
+        self._machine.process = known
+
+    def hand_over(self) -> bool:
+        """Let the standby on another machine take over at once, and end this process.
+
+        Returns False, and changes nothing, until such a standby is ready and all state is stored.
+        """
+        return self._succession.hand_over()
 
     def _free_slices(self) -> int | None:
         """Return how many more broker processes fit on the Ray cluster. Blocking.
@@ -198,7 +230,7 @@ class ActiveCoordinator:
     def _cores(self) -> dict[str, float]:
         """Return the core count of each Ray node by address, or of this machine if we started Ray. Blocking."""
         if self._own:
-            return {self._host or node_address(): float(available_cores())}
+            return {self.process.host: float(available_cores())}
         return cores_of_nodes()
 
     def status(self) -> dict[str, Any]:
@@ -214,16 +246,14 @@ class ActiveCoordinator:
 
     async def end(self) -> None:
         """Let the connection points notify their clients of the shutdown, then stop all broker and spare processes."""
-        if self._keeping is not None:
-            self._keeping.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._keeping
+        for task in self._tasks:
+            task.cancel()
         self._nodes.close()
         self._shell.perform(self._machine.stop())
         deadline = asyncio.get_running_loop().time() + GOODBYE_S
         while self._shell.held_bytes() and asyncio.get_running_loop().time() < deadline:
             await asyncio.sleep(0.01)
-        self._succession.end()
+        await self._succession.end()
         await self._supervisor.close(self._machine.processes())
         await self._shell.stop()
-        self._succession.release()
+        await self._succession.release()

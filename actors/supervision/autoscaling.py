@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from actors.storage.store import AutoscalerFile, AutoscalerStore
 from autoscaler.controller import MODES, Controller, Memory, ResizeRequest
 from autoscaler.decider import Decider
 from autoscaler.decision_metrics import DecisionMetrics
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from actors.storage.recording import Recorder
 
 RETRY_S = 10.0
-MEMORY = "autoscaler.json"
 SIGNALS = "signals"
 """The folder, in the data directory, where the load metrics that the autoscaler sees are recorded."""
 SHOWN = 1
@@ -53,6 +53,7 @@ class Autoscaling:
     """Runs an autoscaler with the given policy against the coordinator's state machine.
 
     Args:
+        store: Keeps the autoscaler's state. None uses a file in `directory`.
         placeable: Returns how many more slices fit, or None for no limit. Called in a thread, so it may block.
         cores: Returns each node's core count by address, or None if unknown. Also called in a thread.
     """
@@ -66,10 +67,11 @@ class Autoscaling:
         placeable: Callable[[], int | None] = lambda: None,
         cores: Callable[[], Mapping[str, float] | None] = lambda: None,
         record: bool = True,
+        store: AutoscalerStore | None = None,
     ) -> None:
         self._machine = machine
         self._policy = policy
-        self._memory_path = directory / MEMORY
+        self._store = store or AutoscalerFile(directory)
         self._signals_path = directory / SIGNALS
         self._placeable = placeable
         self._count_cores = cores
@@ -78,7 +80,7 @@ class Autoscaling:
         self._cores: Mapping[str, float] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._observer = Observer(round(policy.metrics_interval_s * 1000))
-        self._memory = read_memory(self._memory_path)
+        self._memory = read_memory(self._store)
         self._decision_metrics = DecisionMetrics()
         self._trouble = ""
         self._files = ThreadPoolExecutor(1, "kittiwake-autoscaler")
@@ -205,7 +207,7 @@ class Autoscaling:
 
     def _save_state(self) -> None:
         self._memory = self._controller.memory()
-        self._files.submit(write_memory, self._memory_path, self._memory)
+        self._files.submit(write_memory, self._store, self._memory)
 
     def _recorded(self, now_s: float, signals: Any) -> None:
         try:
@@ -247,27 +249,19 @@ class Autoscaling:
         return {**document(self._controller, count, self._policy.timezone), "trouble": self._trouble}
 
 
-def delete_autoscaler_state(directory: Path) -> None:
-    """Delete the autoscaler's saved state, such as its mode and whether it is paused. Recorded metrics are kept."""
-    (directory / MEMORY).unlink(missing_ok=True)
-
-
-def read_memory(path: Path) -> Memory:
-    """Load the autoscaler's saved state, or return an empty state if the file is missing or unreadable."""
+def read_memory(store: AutoscalerStore) -> Memory:
+    """Load the autoscaler's saved state, or return an empty state if it is missing or unreadable."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Memory)
-    except FileNotFoundError:
-        return Memory()
-    except (OSError, msgspec.DecodeError, msgspec.ValidationError) as error:
-        log.warning("%s is unreadable, so the autoscaler starts without saved state: %s", path, error)
+        state = store.read_autoscaler()
+        return Memory() if state is None else msgspec.json.decode(state, type=Memory)
+    except (OSError, msgspec.DecodeError) as error:
+        log.warning("autoscaler.json is unreadable, so the autoscaler starts without saved state: %s", error)
         return Memory()
 
 
-def write_memory(path: Path, memory: Memory) -> None:
-    """Save the autoscaler's state atomically. A failure is only logged."""
-    temporary = path.with_suffix(".new")
+def write_memory(store: AutoscalerStore, memory: Memory) -> None:
+    """Save the autoscaler's state. A failure is only logged."""
     try:
-        temporary.write_bytes(msgspec.json.encode(memory))
-        temporary.replace(path)
+        store.write_autoscaler(msgspec.json.encode(memory))
     except OSError as error:
-        log.warning("%s cannot be written: %s", path, error)
+        log.warning("autoscaler.json cannot be written: %s", error)

@@ -139,6 +139,7 @@ def list_nodes(cpus_per_role: float) -> list[Node]:
             cpus=node["Resources"].get("CPU", 0.0),
             free=int(available.get(node["NodeID"], node["Resources"]).get("CPU", 0.0) / cpus_per_role + 1e-6),
             is_local=node["NodeID"] == own,
+            is_head="node:__internal_head__" in node["Resources"],
         )
         for node in _nodes_up()
     ]

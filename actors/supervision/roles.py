@@ -118,6 +118,6 @@ class RoleActor:
 
     async def stop(self) -> None:
         """Close every port, and every link to a peer process."""
-        if self._shell is not None:
+        if self._shell is not None and not self._shell.is_stopped:
             await self._shell.stop()
         self._stopped.set()

@@ -1,4 +1,4 @@
-"""Keeps a standby coordinator running, preloaded and waiting for the leader election lock (`succession.py`).
+"""Keeps a standby coordinator on the active one's machine, preloaded and waiting for the lock (`lock_succession.py`).
 
 Both coordinators are detached actors that differ only in name, and Ray restarts either if it dies. The lock alone
 decides which is active, so they swap roles each time the active one dies.

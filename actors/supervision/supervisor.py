@@ -18,7 +18,7 @@ from typing import Any
 from actors.runtime.shell import Shell
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
-from actors.storage.store import CoordinatorStore
+from actors.storage.store import StateStore
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import PREFIX, call, in_own_thread, until_answered
 from cluster.messages import Died, Loads, Peer, SpawnFailed
@@ -50,7 +50,7 @@ class RaySupervisor:
     def __init__(
         self,
         shell: Shell,
-        store: CoordinatorStore,
+        store: StateStore,
         make: Callable[[str, str], Any],
         start: Callable[[Any, Peer, int, str], Coroutine[Any, Any, None]],
         host: str,
@@ -125,9 +125,9 @@ class RaySupervisor:
         used = {self._store.called(actor_name(peer, incarnation)) for peer, incarnation in processes}
         return await until_answered(lambda: in_own_thread(_unused, used))
 
-    def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> None:
+    def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> asyncio.Future[None] | None:
         """Durably save the coordinator's state and one entry of the scaling history."""
-        self._store.write(memory, entry)
+        return self._store.write(memory, entry)
 
     async def close(self, processes: Iterable[tuple[Peer, int]]) -> None:
         """Stop these broker processes and all spare processes, and start no new ones."""

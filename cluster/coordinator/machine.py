@@ -145,8 +145,8 @@ class Coordinator:
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
-        self.process: Mapping[str, int] | None = None
-        """The pids and restart counters of the coordinator and its standby process.
+        self.process: Mapping[str, int | str] | None = None
+        """The pids, hosts and restart counters of the coordinator and its standby process.
 
         Set by the actor that hosts the coordinator.
         """

@@ -226,6 +226,7 @@ class Node(NamedTuple):
     """The number of fully loaded spare processes on the node."""
     answered: bool | None = None
     """Whether the node accepted (True) or refused (False) a probe since the last report. None means no answer."""
+    is_head: bool = False
 
 
 class Nodes(NamedTuple):

@@ -18,7 +18,8 @@ import actors.supervision.autoscaling
 from actors.cli import main
 from actors.launch import follow
 from actors.storage.recording import Recording
-from actors.supervision.autoscaling import Autoscaling, delete_autoscaler_state, read_memory
+from actors.storage.store import AutoscalerFile, CoordinatorStore, store_path
+from actors.supervision.autoscaling import Autoscaling, read_memory
 from autoscaler.controller import Memory
 from autoscaler.explain import text_of
 from autoscaler.inputs.signals import LAYERS, Signals
@@ -181,7 +182,7 @@ def test_what_an_operator_says_outlives_the_process(tmp_path: Path, caplog: pyte
     assert desk.control.ask("autoscaler", action="pause")["paused"] is True
     assert desk.control.ask("autoscaler", action="mode", mode="advise")["mode"] == "advise"
     desk.autoscaling.close()
-    assert read_memory(tmp_path / "autoscaler.json") == Memory("advise", True)
+    assert read_memory(AutoscalerFile(tmp_path)) == Memory("advise", True)
     again = Desk(tmp_path)
     again.busy = 0.9
     again.tick()
@@ -193,10 +194,10 @@ def test_what_an_operator_says_outlives_the_process(tmp_path: Path, caplog: pyte
     assert again.sizes() == 2
     assert caplog.text.count("the autoscaler advises matcher 2 -> 4 (1 x 2 -> 1 x 4): utilization asks for it") == 1
     again.autoscaling.close()
-    delete_autoscaler_state(tmp_path)
-    assert read_memory(tmp_path / "autoscaler.json") == Memory()
+    CoordinatorStore(store_path(tmp_path), fresh=True).close()
+    assert read_memory(AutoscalerFile(tmp_path)) == Memory()
     (tmp_path / "autoscaler.json").write_text("{")
-    assert read_memory(tmp_path / "autoscaler.json") == Memory()
+    assert read_memory(AutoscalerFile(tmp_path)) == Memory()
 
 
 @pytest.mark.parametrize(

@@ -15,14 +15,18 @@ from pathlib import Path
 
 import pytest
 
-from actors.supervision import succession as module
-from actors.supervision.succession import Succession, Where, wait_for_port, where
+from actors.storage.lease import Candidate, CoordinatorAddress, find_coordinator
+from actors.supervision import lock_succession as module
+from actors.supervision.lock_succession import CoordinatorLock, LockSuccession
+from actors.supervision.succession import wait_for_port
+from cluster.config import Config, RaySettings
+from cluster.errors import KittiwakeError
 from tests.unit.conversation import conversation
 
 HOLDER = """
 import pathlib, sys, time
-from actors.supervision.succession import Succession
-held = Succession(pathlib.Path(sys.argv[1]), "run").try_take()
+from actors.supervision.lock_succession import CoordinatorLock
+held = CoordinatorLock(pathlib.Path(sys.argv[1])).try_take()
 print(held, flush=True)
 time.sleep(600)
 """
@@ -42,7 +46,7 @@ def test_one_process_has_the_lock_while_it_lives_stopped_or_not(tmp_path: Path) 
     async def story() -> None:
         with holder(tmp_path) as other:
             try:
-                mine = Succession(tmp_path, "run")
+                mine = CoordinatorLock(tmp_path)
                 assert not mine.try_take()
                 other.send_signal(signal.SIGSTOP)
                 assert not await mine.take(0.0), "a process that is stopped is alive"
@@ -53,9 +57,9 @@ def test_one_process_has_the_lock_while_it_lives_stopped_or_not(tmp_path: Path) 
                 async with asyncio.timeout(120):
                     assert await waiting
                 assert mine.try_take(), "it is ours already"
-                assert not Succession(tmp_path, "run").try_take()
+                assert not CoordinatorLock(tmp_path).try_take()
                 mine.release()
-                assert Succession(tmp_path, "another").try_take()
+                assert CoordinatorLock(tmp_path).try_take()
             finally:
                 other.kill()
 
@@ -63,8 +67,7 @@ def test_one_process_has_the_lock_while_it_lives_stopped_or_not(tmp_path: Path) 
 
 
 def test_the_directory_is_made_and_nobody_else_reads_the_lock(tmp_path: Path) -> None:
-    mine = Succession(tmp_path / "new" / "data", "run")
-    assert mine.node() is None
+    mine = CoordinatorLock(tmp_path / "new" / "data")
     assert mine.try_take()
     path = tmp_path / "new" / "data" / "coordinator.lock"
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -72,17 +75,40 @@ def test_the_directory_is_made_and_nobody_else_reads_the_lock(tmp_path: Path) ->
     mine.release()
 
 
-def test_a_run_is_under_way_from_its_beginning_to_its_end_and_no_other_is(tmp_path: Path) -> None:
-    mine, other = Succession(tmp_path, "mine"), Succession(tmp_path, "other")
-    assert mine.node() is None
-    mine.begin("node-1")
-    assert (mine.node(), other.node()) == ("node-1", None)
-    mine.begin("node-2")
-    assert mine.node() == "node-2"
-    mine.end()
-    mine.end()
-    assert mine.node() is None
-    assert Succession(tmp_path / "nowhere", "mine").node() is None
+def candidate(directory, secret=b"mine", actor="coordinator", node="a", alive=("a", "b"), spares=1):
+    config = Config(data_directory=str(directory), ray=RaySettings(spares=spares))
+    return LockSuccession(config, secret, Candidate(actor, node, "127.0.0.1", 1), lambda: set(alive))
+
+
+async def begin(succession, port=7001):
+    store, term = await succession.open_store(fresh=False)
+    succession.begin(("10.0.0.1", port), None)
+    store.close()
+    return term
+
+
+async def nothing():
+    pass
+
+
+@conversation
+async def test_a_run_is_recorded_from_its_beginning_to_its_end_and_no_other_is(tmp_path, monkeypatch):
+    monkeypatch.setattr(module, "TAKE_S", 0)
+    config = Config(data_directory=str(tmp_path))
+    mine, other = candidate(tmp_path), candidate(tmp_path, b"other")
+    assert not mine.is_running()
+    await mine.take_first()
+    await begin(mine)
+    assert (mine.is_running(), other.is_running()) == (True, False)
+    assert find_coordinator(config, b"mine") == CoordinatorAddress(1, "10.0.0.1", 7001)
+    assert find_coordinator(config, b"other") is None
+    with pytest.raises(KittiwakeError, match="the coordinator of another cluster runs there"):
+        await other.take_first()
+    assert not mine.hand_over()
+    await mine.end()
+    await mine.release()
+    assert find_coordinator(config, b"mine") is None
+    assert not await candidate(tmp_path).follow(nothing)
 
 
 def test_without_locks_the_one_there_is_goes_on_and_knows_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,7 +116,7 @@ def test_without_locks_the_one_there_is_goes_on_and_knows_it(tmp_path: Path, mon
         raise OSError(errno.ENOLCK, "no locks available")
 
     monkeypatch.setattr(fcntl, "flock", flock)
-    mine = Succession(tmp_path, "run")
+    mine = CoordinatorLock(tmp_path)
     assert mine.lockable
     assert mine.try_take()
     assert not mine.lockable
@@ -103,21 +129,41 @@ def test_any_other_trouble_with_the_lock_is_told(tmp_path: Path, monkeypatch: py
     monkeypatch.setattr(fcntl, "flock", flock)
     before = len(os.listdir("/proc/self/fd"))
     with pytest.raises(OSError, match="the disk is broken"):
-        Succession(tmp_path, "run").try_take()
+        CoordinatorLock(tmp_path).try_take()
     assert len(os.listdir("/proc/self/fd")) == before
 
 
 @pytest.mark.parametrize(
-    ("last", "alive", "place"),
+    ("successor", "follows"),
     [
-        ("own", {"own", "b"}, Where.HERE),
-        ("own", {"b"}, Where.HERE),  # Ray has not heard of us for a while
-        ("b", {"own", "b"}, Where.ELSEWHERE),
-        ("b", {"own"}, Where.LOST),
+        ({"actor": "coordinator-2"}, True),
+        ({"alive": "b"}, True),  # Ray has not heard from this node for a while
+        ({"node": "b"}, False),
+        ({"node": "b", "alive": "b"}, True),
+        ({"node": "b", "alive": "b", "actor": "coordinator-2"}, False),
+        ({"node": "b", "spares": 0}, True),
     ],
 )
-def test_a_lock_counts_on_the_node_of_the_last_coordinator(last: str, alive: set[str], place: Where) -> None:
-    assert where(last, "own", alive) is place
+def test_a_lock_counts_on_the_node_of_the_last_coordinator(tmp_path, successor, follows):
+    async def story():
+        await begin(candidate(tmp_path))
+        second = candidate(tmp_path, **successor)
+        assert await second.follow(nothing) == follows
+        await second.release()
+
+    asyncio.run(story())
+
+
+@conversation
+async def test_a_successor_takes_the_former_port_unless_it_is_in_use(tmp_path, monkeypatch):
+    monkeypatch.setattr(module, "PORT_S", 0.05)
+    second = candidate(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        host, port = server.getsockname()
+        await begin(candidate(tmp_path), port)
+        assert await begin(second) == 2
+        assert await second.choose_port(host) == 0
+    assert await second.choose_port(host) == port
 
 
 @conversation

@@ -1,0 +1,120 @@
+"""Keeps one standby coordinator on a machine other than the active coordinator's.
+
+A standby shows that it is alive by raising a counter in the store, which the active coordinator reads with each renewal
+of its lease. A lost standby is therefore replaced after a few seconds, even while Ray still lists its node. Each
+standby gets a new actor name, because Ray keeps the old name taken until then.
+
+All other coordinator actors are killed. Ray would otherwise restart them wherever it likes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from actors.storage.lease import Candidate
+from actors.supervision.spares import in_own_thread
+from actors.supervision.succession import StandbyActors
+from cluster.messages import COORDINATOR
+
+LOST_RENEWALS = 4
+"""A standby is lost if its counter is unchanged for this many renewals. An outage of the store thus does not count."""
+START_RENEWALS = 60
+"""A new standby that has not reported after this many renewals is given up."""
+CHECK_S = 0.25
+
+log = logging.getLogger("kittiwake")
+
+
+class _Starting(NamedTuple):
+    actor: str
+    node: str
+    renewal: int
+
+
+class RemoteStandby:
+    """Creates, monitors and replaces the standby while `run` is running.
+
+    Args:
+        is_confirmed: Returns whether the lease was renewed just now. Nothing is created or killed otherwise.
+    """
+
+    def __init__(self, own: Candidate, term: int, actors: StandbyActors, is_confirmed: Callable[[], bool]) -> None:
+        self._own = own
+        self._term = term
+        self._actors = actors
+        self._is_confirmed = is_confirmed
+        self._renewal = 0
+        self._counters: Mapping[Candidate, int] = {}
+        self._raised: dict[str, tuple[Candidate, int]] = {}  # by actor: the renewal that last saw its counter change
+        self._failed: dict[str, int] = {}  # by node: the renewal at which a standby last failed there
+        self._starting: _Starting | None = None
+        self._created = 0
+        self._is_tidy = False
+        self.ready: Candidate | None = None
+        """The standby that can take over now."""
+
+    def observe(self, counters: Mapping[Candidate, int]) -> None:
+        """Record the standbys' counters as read by one renewal of the lease."""
+        self._renewal += 1
+        for candidate, counter in counters.items():
+            if self._counters.get(candidate, counter) != counter:
+                self._raised[candidate.actor] = candidate, self._renewal
+        self._counters = counters
+        self._raised = {name: one for name, one in self._raised.items() if self._renewal - one[1] < LOST_RENEWALS}
+        nodes = self._actors.nodes()
+        alive = {name: candidate for name, (candidate, _) in self._raised.items() if candidate.node in nodes}
+        former, starting = self.ready, self._starting
+        if former is not None and former.actor not in alive:
+            self._give_up(former.node)
+        self.ready = alive.get("" if former is None else former.actor) or next(iter(alive.values()), None)
+        if self.ready != former:
+            self._starting, self._is_tidy = None, False
+            self._actors.on_change(self.ready)
+        elif starting is not None and (starting.node not in nodes or self._renewal - starting.renewal > START_RENEWALS):
+            self._give_up(starting.node)
+
+    def _give_up(self, node: str) -> None:
+        self._failed[node] = self._renewal
+        self._starting, self._is_tidy = None, False
+
+    async def run(self) -> None:
+        """Repeat `step` until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            try:
+                await self.step()
+            except Exception as error:
+                log.info("the standby coordinator cannot be created or removed yet: %s", error)
+
+    async def step(self) -> None:
+        """Create a standby if one is missing, or else kill the surplus coordinator actors."""
+        if not self._is_confirmed():
+            return
+        nodes = self._actors.nodes()
+        if self.ready is None and self._starting is None and nodes and self._actors.may_create():
+            await self._create(min(nodes, key=lambda node: self._failed.get(node, 0)))
+        elif not self._is_tidy:
+            self._is_tidy = True
+            try:
+                await self._kill_others()
+            except BaseException:
+                self._is_tidy = False
+                raise
+
+    async def _create(self, node: str) -> None:
+        self._created += 1
+        name = f"{COORDINATOR}-{self._term}-{self._created}"
+        self._is_tidy = False  # a call that fails may still create the actor
+        await in_own_thread(self._actors.make, name, node)
+        if self.ready is None:
+            self._starting = _Starting(name, node, self._renewal)
+
+    async def _kill_others(self) -> None:
+        for name in await in_own_thread(self._actors.names):
+            kept = {one.actor for one in (self._own, self.ready, self._starting) if one is not None}
+            if name.startswith(COORDINATOR) and name not in kept:
+                self._raised.pop(name, None)
+                await in_own_thread(self._actors.kill, await in_own_thread(self._actors.find, name))
