@@ -217,6 +217,7 @@ async def start_role(
     try:
         lane_port = await shell.listen(host, settings=config.lanes)
         if serves_clients:
+            await shell.clients.configure(config.client_port, secret)
             client_host, client_port = await shell.bind_clients()
             clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"
             mqtt = _mqtt_port(peer.slot, config, client_address)
@@ -263,10 +264,10 @@ def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
     `known` holds the addresses used before a restart, so that the port is kept. It is "" at the first start.
     """
     configured = config.client_port
-    if known:
+    if known and not configured.is_shared:
         host, _, port = known.partition(" ")[0].rpartition(":")
         return configured.host if configured.host in EVERYWHERE else host, int(port)
-    return configured.host, configured.port + slot if configured.port else 0
+    return configured.host, configured.port_of(configured.port, slot)
 
 
 class MqttPort(NamedTuple):
@@ -286,14 +287,14 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
     if not settings.enabled or (settings.port is None and settings.listeners):
         return None
     former = known.partition(" ")[2]
-    if former:
+    if former and not configured.is_shared:
         return MqttPort(*_client_port(slot, config, former), or_any=settings.port is None)
     if settings.port is not None:
-        return MqttPort(configured.host, settings.port + slot if settings.port else 0, or_any=False)
+        return MqttPort(configured.host, configured.port_of(settings.port, slot), or_any=False)
     if not is_loopback(configured.host):
         return None
-    port = MQTT_PORT + slot
-    if configured.port and 0 <= port - configured.port < SLOTS:
+    port = configured.port_of(MQTT_PORT, slot)
+    if configured.port and configured.port <= port <= configured.port_of(configured.port, SLOTS - 1):
         port = 0  # reserved as the client port of a connection point that may not have started yet
     return MqttPort(configured.host, port, or_any=True)
 

@@ -125,7 +125,7 @@ def _check_ports(config: Config) -> None:
         and metrics.port
         and clients.port
         and same
-        and 0 <= slot < config.layers.connection_points
+        and 0 <= slot < _ports_each(config)
         and config.ray.address is None
     ):
         raise ConfigError(
@@ -136,7 +136,7 @@ def _check_ports(config: Config) -> None:
 
 def _check_mqtt_port(config: Config) -> None:
     port, clients, metrics = _mqtt_port(config), config.client_port, config.metrics
-    count = config.layers.connection_points
+    count = _ports_each(config)
     if port and clients.port and abs(port - clients.port) < count:
         taken, whose = max(port, clients.port), "other clients connect"
     elif port and metrics.enabled and config.ray.address is None and 0 <= metrics.port - port < count:
@@ -144,6 +144,11 @@ def _check_mqtt_port(config: Config) -> None:
     else:
         return
     raise ConfigError(f"mqtt.port: {taken} is where {whose}; choose another one there")
+
+
+def _ports_each(config: Config) -> int:
+    """Return how many consecutive ports the connection points use for each configured port."""
+    return 1 if config.client_port.is_shared else config.layers.connection_points
 
 
 def _mqtt_port(config: Config) -> int:
@@ -195,10 +200,11 @@ def _taken(config: Config) -> tuple[str, float] | None:
     Returns None if all are free, and otherwise an error message and the seconds to wait for the port to be released.
     """
     clients = config.client_port
-    slots = range(config.layers.connection_points)
+    slots = range(_ports_each(config))
     for host, first, setting, section in (
         (clients.host, clients.port, "`--port`", "client_port"),
         (clients.host, _mqtt_port(config), "mqtt.port", "client_port"),
+        (clients.host, clients.ready_port or 0, "client_port.ready_port", "client_port"),
         *((one.host, one.port, f"{key}.port", key) for key, one in config.mqtt_listeners.items()),
     ):
         for number in [first + slot for slot in slots if first]:
