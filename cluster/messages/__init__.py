@@ -163,6 +163,7 @@ from cluster.messages.membership import (
     MembershipMessage,
     MoveClients,
     Serve,
+    Witnesses,
 )
 from cluster.messages.operators import (
     Answer,
@@ -465,6 +466,7 @@ __all__ = [
     "ValidSearches",
     "WithdrawValid",
     "WithdrawnValid",
+    "Witnesses",
     "WritesWait",
     "client_key",
     "first_number",

@@ -95,4 +95,13 @@ class Drain(Message, frozen=True, array_like=True, tag=30, gc=False):
     """Coordinator to connection points: the cluster is shutting down, so disconnect all clients with a Bye frame."""
 
 
-MembershipMessage = Join | Install | Installed | Serve | Left | Gone | MoveClients | Emptied | ClientsMoved | Drain
+class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
+    """Coordinator to connection points, with a store: the machines to probe when the store does not answer."""
+
+    addresses: list[tuple[str, int]]
+    """The IP address and raylet port of each machine on which a replacement could run."""
+
+
+MembershipMessage = (
+    Join | Install | Installed | Serve | Left | Gone | MoveClients | Emptied | ClientsMoved | Drain | Witnesses
+)
