@@ -452,6 +452,7 @@ class Shell:
         now_ms = time.monotonic_ns() // 1_000_000
         if self.measures is not None and self.measures.due(now_ms):
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
+        self.store_wait.watch()
         self.handle(Tick(now_ms), perf_counter_ns())
         self.lanes.tick(now_ms)
         if self._drain_due:

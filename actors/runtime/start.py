@@ -23,17 +23,15 @@ from actors.runtime.following import CoordinatorFollower
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
-from actors.storage.database import StoreError
 from actors.storage.lease import find_coordinator
-from actors.storage.session_store import DeadLetters, SessionStore, Writer, dead_letters_path, sessions_path
+from actors.storage.session_stores import open_sessions
+from actors.storage.session_writer import Writer
 from cluster.client.address import EVERYWHERE
 from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
-from cluster.connection_point.journal import Recovered
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
-from cluster.errors import ConfigError
 from cluster.loopback import is_loopback
 from cluster.messages import (
     CONNECTION_POINT,
@@ -54,7 +52,6 @@ from cluster.messages import (
 )
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
-from cluster.output.errors import OutputError
 from cluster.role import Role, make_machine
 
 MQTT_PORT = 1883
@@ -152,7 +149,7 @@ def _export_cluster(
     """Serve the coordinator's metrics and the list of scrape targets, and write that list to the data directory."""
 
     def series() -> Iterator[Series]:
-        gauges = machine.gauges() | measures.totals() | clocked.waiting.gauges()
+        gauges = clocked.waiting.gauges() | machine.gauges() | measures.totals()
         yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
         yield from more()
 
@@ -176,6 +173,7 @@ async def start_role(
     coordinator: tuple[str, int],
     failed: Callable[[BaseException], None],
     client_address: str = "",
+    created: Callable[[Shell], None] = lambda _: None,
 ) -> tuple[Shell, Role, str]:
     """Start a broker process (slice): open its ports, restore its saved data from disk, and join the cluster.
 
@@ -183,6 +181,7 @@ async def start_role(
         host: The address at which other slices reach this one.
         client_address: The previous incarnation's client address, optionally followed by a space and its MQTT address.
             If empty, the configured ports are used.
+        created: Receives the shell before the saved data is loaded, which waits while the store is unavailable.
 
     Returns:
         The shell, the role, and the client address, which is "" except for connection points.
@@ -212,6 +211,7 @@ async def start_role(
         certificate_files=CertificateFiles(tls) if serves_clients and tls is not None else None,
         measures=measures,
     )
+    created(shell)
     shell.clients.gathering.wait_ms = config.flow.gather_ms
     clients_connect_to = mqtt_address = metrics_address = ""
     try:
@@ -234,8 +234,8 @@ async def start_role(
             metrics_address = exporter.address
         if serves_clients:
             shell.login_checker = Authenticator(shell.post)
-        restored = _open_files(shell, peer, incarnation, config, secret)
-    except (OSError, ConfigError, StoreError, OutputError):
+        restored = await _open_files(shell, peer, incarnation, config, secret)
+    except BaseException:  # including cancellation while it waits for the store
         await shell.stop()
         raise
     join = Join(incarnation, host, lane_port, clients_connect_to, os.getpid(), metrics_address, mqtt_address)
@@ -299,36 +299,30 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
     return MqttPort(configured.host, port, or_any=True)
 
 
-def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
+async def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
     """Open this process's session store or output log, if it has one.
 
     Returns the event that restores the saved state to the state machine.
     """
     if peer.layer == CONNECTION_POINT:
-        return _open_sessions(shell, peer.slot, config)
+        return await _open_sessions(shell, peer.slot, incarnation, config)
     if peer.layer == EXIT_POINT and config.output.path is not None:
         return _open_output(shell, peer.slot, incarnation, config, secret)
     return None
 
 
-def _open_sessions(shell: Shell, slot: int, config: Config) -> JournalRestored:
+async def _open_sessions(shell: Shell, slot: int, incarnation: int, config: Config) -> JournalRestored:
     """Attach a connection point's session store, and return the durable sessions and retained publications in it.
 
-    The file is created on the first write. Raises StoreError if an existing file cannot be read.
+    Waits while the disk is full or the store is unavailable. Raises StoreError if the data cannot be read.
     """
-    path = sessions_path(config.directory, slot)
-    letters = DeadLetters(dead_letters_path(config.directory, slot), config.durable.dead_letter_bytes)
-
-    def opens() -> SessionStore:
-        return SessionStore(path, letters)
-
-    store = opens() if path.exists() else None
-    memory = Recovered([], [], [], []) if store is None else store.read()
-    restored = JournalRestored(memory, time.time_ns() // 1000)
+    store, wait = open_sessions(config, slot, incarnation), shell.store_wait
+    wait.is_remote = store.is_remote
     shell.session_writer = Writer(
-        store, opens, stored=shell.stored, failed=shell.store_failed, waits=shell.store_wait, directory=config.directory
+        store, stored=shell.stored, failed=shell.store_failed, waits=wait, directory=config.directory
     )
-    return restored
+    memory = await wait.retry_in_thread(store.read, config.directory)
+    return JournalRestored(memory, time.time_ns() // 1000)
 
 
 def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:

@@ -38,9 +38,11 @@ _CONNECTION_DEFAULTS = {
 """libpq parameters that detect a silent server within seconds. The URL can override them."""
 
 # The server must also notice a silent client, whose open transaction would otherwise keep its locks for hours.
+# Queue tables grow faster than their statistics, and only a plain index scan marks the entries of deleted rows as dead.
 _SESSION = """
 SET tcp_user_timeout = 2000;
 SET tcp_keepalives_idle = 1; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 2;
+SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;
 SET search_path = "{schema}";
 """
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, TypeVar
@@ -18,6 +19,8 @@ from actors.storage.full_disk import is_disk_full, probe_space
 from cluster.messages import DISK_FULL, STORE_UNAVAILABLE
 
 RETRY_S = 0.5
+SILENCE_S = 3.0
+"""How long a call to PostgreSQL may take before the writer is reported as waiting."""
 
 _WAITS = {DISK_FULL: "waits for disk space", STORE_UNAVAILABLE: "waits for the store"}
 _RESUMES = {DISK_FULL: "has disk space again", STORE_UNAVAILABLE: "can use the store again"}
@@ -59,21 +62,39 @@ class StoreWait:
         self._changed = changed
         self.cause = ""
         """DISK_FULL or STORE_UNAVAILABLE while the writer waits, otherwise ""."""
+        self.is_remote = False
+        """Whether the calls go to a server, so that `watch` reports a slow one."""
+        self._called_s: float | None = None
+        self._lock = threading.RLock()
 
     def begin(self, error: BaseException) -> None:
         """Report that a call failed with an error for which `must_wait` is true."""
         cause = STORE_UNAVAILABLE if isinstance(error, StoreUnavailable) else DISK_FULL
-        if cause != self.cause:
-            self.cause = cause
-            log.warning("%s %s: %s", self._writer, _WAITS[cause], error)
-            self._changed(cause)
+        with self._lock:
+            self._called_s = None
+            if cause != self.cause:
+                self.cause = cause
+                log.warning("%s %s: %s", self._writer, _WAITS[cause], error)
+                self._changed(cause)
 
     def end(self) -> None:
         """Report that a call succeeded."""
-        if self.cause:
-            log.warning("%s %s", self._writer, _RESUMES[self.cause])
-            self.cause = ""
-            self._changed("")
+        with self._lock:
+            self._called_s = None
+            if self.cause:
+                log.warning("%s %s", self._writer, _RESUMES[self.cause])
+                self.cause = ""
+                self._changed("")
+
+    def watch(self) -> None:
+        """Report a wait if a call in `retry` is overdue. Call this periodically, from any thread.
+
+        A commit neither fails nor returns while the server is suspended, or lacks its synchronous standby.
+        """
+        if self.is_remote:
+            with self._lock:
+                if self._called_s is not None and time.monotonic() - self._called_s > SILENCE_S:
+                    self.begin(StoreUnavailable(f"PostgreSQL has not answered for {SILENCE_S:g} s"))
 
     def retry(self, work: Callable[[], T], closing: threading.Event, directory: Path | None = None) -> T:
         """Repeat `work` until it succeeds, and return its result. Blocking.
@@ -81,10 +102,12 @@ class StoreWait:
         Raises the error of `work` if waiting cannot help, or if `closing` is set.
         """
         while True:
+            self._called_s = time.monotonic()
             try:
                 result = work()
             except Exception as error:
                 if not must_wait(error, directory):
+                    self._called_s = None
                     raise
                 self.begin(error)
                 if closing.wait(RETRY_S):

@@ -18,7 +18,7 @@ from actors.runtime.node import available_cores
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_coordinator
 from actors.storage.lease import Candidate
-from actors.storage.session_store import delete_sessions
+from actors.storage.session_stores import delete_sessions
 from actors.storage.waiting import StoreWait
 from actors.supervision.node_watch import NodeWatch
 from actors.supervision.processes import actor_options, cores_of_nodes, leave, list_nodes
@@ -91,7 +91,7 @@ class ActiveCoordinator:
         settings = self._settings
         self._store, incarnation = await self._succession.open_store(fresh=fresh)
         if fresh:
-            await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings.directory))
+            await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings))
         stored, history = self._store.read()
         members = [] if stored is None or stored.view is None else [*stored.view.members, *stored.leaving]
         self._machine = Coordinator(settings, stored, history, cold=not running_on, awaits_users=not running_on)

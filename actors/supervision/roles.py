@@ -73,7 +73,7 @@ class RoleActor:
         prepare_process()
         from actors.runtime.start import start_role
 
-        self._shell, _, _ = await start_role(
+        await start_role(
             Peer(layer, slot),
             incarnation,
             settings,
@@ -82,7 +82,11 @@ class RoleActor:
             coordinator=coordinator,
             failed=leave,
             client_address=client_address,
+            created=self._created,
         )
+
+    def _created(self, shell: Shell) -> None:
+        self._shell = shell
 
     async def free(self) -> bool:
         """Return whether this process is still an idle spare, not yet assigned to a layer."""
@@ -109,8 +113,9 @@ class RoleActor:
         if self._layer is None:
             prepare_process()
 
-    async def used_s(self) -> float:
-        return time.process_time()
+    async def progress(self) -> tuple[float, str]:
+        """Return the CPU seconds used, and why this process cannot load its saved data ("" if it can)."""
+        return time.process_time(), "" if self._shell is None else self._shell.store_wait.cause
 
     async def last(self) -> None:
         """Block until this broker process is stopped. Callers detect its death by the call failing."""

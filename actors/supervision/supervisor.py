@@ -161,20 +161,21 @@ class RaySupervisor:
     async def _report_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
         """Periodically tell the coordinator that a starting process is still making progress.
 
-        Progress is judged by CPU use. On a busy host, starting can take minutes.
+        Progress is judged by CPU use. On a busy host, starting can take minutes. A process that waits for the store
+        is not timed out either.
         """
         before_s = 0.0
         while True:
             await asyncio.sleep(LOADING_S)
             try:
-                used_s = await call(actor.used_s)
+                used_s, waits_for = await call(actor.progress)
             except Exception as error:  # the failed `start` call reports the reason
                 log.debug("%s did not report its loading progress: %s", peer, error)
                 return
-            if used_s - before_s > LEAST_S:
+            if waits_for or used_s - before_s > LEAST_S:
                 before_s = used_s
                 self.loaded += 1
-                self._shell.dispatch(Loads(peer, incarnation))
+                self._shell.dispatch(Loads(peer, incarnation, waits_for))
 
     async def _watch(self, peer: Peer, incarnation: int, actor: Awaitable[Any]) -> None:
         try:

@@ -197,8 +197,8 @@ class Coordinator:
                 self._watcher.lane(peer, up=isinstance(event, LaneUp))
             case SpawnFailed(peer, incarnation, reason) if self._is(peer, incarnation):
                 self._watcher.not_started(peer, reason)
-            case Loads(peer, incarnation) if self._is(peer, incarnation):
-                self._watcher.loads()
+            case Loads(peer, incarnation, waits_for) if self._is(peer, incarnation):
+                self._watcher.loads(peer, waits_for)
             case Died(peer, incarnation, reason) if self._is(peer, incarnation):
                 self._watcher.died(peer, reason)
             case Nodes(nodes):

@@ -58,6 +58,9 @@ class ClusterMeasures:
             "conditions_stopped": sum(one.is_stopped for one in shared.stored.conditions.values()),
             "users_failed": int(bool(shared.users_failed)),
         }
+        for record in shared.records.values():
+            if record.join is None:  # a process that waits for the store while starting exports no metrics yet
+                found |= record.counters
         for layer in DATA_LAYERS:
             found[f"slices_{layer}"] = observed.sizes[layer]
             found[f"slices_wanted_{layer}"] = len(shared.stored.wanted.get(layer, ()))

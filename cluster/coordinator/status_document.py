@@ -112,6 +112,8 @@ class StatusDocument:
                 "heard_ms_ago": self._shared.now_ms - record.heard_ms,
                 "counters": record.counters,
             }
+        elif record.counters:  # it is waiting for the store
+            row["counters"] = record.counters
         return row
 
     def _state(self, peer: Peer, record: SliceRecord) -> str:

@@ -83,9 +83,11 @@ class SliceWatcher:
             self._shared.out += self._queries.lost(peer)
         self._watch()
 
-    def loads(self) -> None:
+    def loads(self, peer: Peer, waits_for: str) -> None:
         """Extend all start timeouts when one process makes progress, because starting processes compete for CPU."""
         shared = self._shared
+        if shared.records[peer].join is None:
+            shared.records[peer].counters = {waits_for: 1} if waits_for else {}
         for record in shared.records.values():
             if record.join is None:
                 record.heard_ms = shared.now_ms

@@ -208,6 +208,8 @@ class Loads(NamedTuple):
 
     peer: Peer
     incarnation: int
+    waits_for: str = ""
+    """Why the process cannot load its saved data yet (see `WritesWait`). Such a wait also extends the deadline."""
 
 
 class Node(NamedTuple):

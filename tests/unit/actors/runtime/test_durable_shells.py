@@ -11,7 +11,8 @@ from pathlib import Path
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
 from actors.storage.database import StoreError
-from actors.storage.session_store import DeadLetters, SessionStore, Writer, dead_letters_path, sessions_path
+from actors.storage.session_store import DeadLetters, SessionStore, dead_letters_path, sessions_path
+from actors.storage.session_writer import Writer
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Durable
 from cluster.connection_point.journal import SaveSession
@@ -127,7 +128,7 @@ async def test_a_disk_that_fails_ends_the_machine_and_nothing_is_promised() -> N
             shell = Shell(Identity(CONNECTION_POINT, 0, 1), b"secret", machine, failed=failed.set_result)
             if breaks:
                 store._database.execute("PRAGMA query_only = ON")
-            shell.session_writer = Writer(store, lambda: store, stored=shell.stored, failed=shell.store_failed)
+            shell.session_writer = Writer(store, stored=shell.stored, failed=shell.store_failed)
             shell.dispatch(LaneUp(COORDINATOR_PEER))
             if not breaks:
                 while not stored(machine):

@@ -66,7 +66,7 @@ async def test_a_connection_point_waits_and_loses_nothing(tmp_path, caplog):
     door = cluster.doors[0]
     async with connect(door) as publisher, connect(door) as other, connect(door, client_id="lab", durable=True) as lab:
         kept, live = await lab.subscribe("n > 0"), await other.subscribe("m > 0")
-        store = cluster.shells[HOME].session_writer._store
+        store = cluster.shells[HOME].session_writer._store._store
         fill(store)
         publishing = asyncio.ensure_future(publisher.publish_many({"n": n, "text": LARGE} for n in (1, 2, 3)))
         while not await shown(cluster) and not cluster.failures:

@@ -15,11 +15,11 @@ from actors.storage.database import StoreError
 from actors.storage.session_store import (
     DeadLetters,
     SessionStore,
-    Writer,
     dead_letters_path,
     delete_sessions,
     sessions_path,
 )
+from actors.storage.session_writer import Writer
 from cluster.connection_point.journal import (
     Append,
     DeadLetter,
@@ -211,7 +211,7 @@ def test_dead_letters_are_lines_and_bounded(tmp_path: Path) -> None:
 
 def test_the_writer_writes_in_order_and_says_how_far(tmp_path: Path) -> None:
     said: queue.SimpleQueue[int] = queue.SimpleQueue()
-    writer = Writer(None, lambda: opened(tmp_path), stored=said.put, failed=lambda error: said.put(-1))
+    writer = Writer(opened(tmp_path), stored=said.put, failed=lambda error: said.put(-1))
     for number in range(1, 51):
         writer.write(Store(number, (SaveSession(1, b"%d" % number),)))
     last = 0
@@ -230,7 +230,7 @@ def test_a_writer_that_fails_says_so_and_nothing_is_stored_after(tmp_path: Path)
     failed = threading.Event()
     said: list[int] = []
     store = opened(tmp_path)
-    writer = Writer(store, lambda: opened(tmp_path), stored=said.append, failed=lambda error: failed.set())
+    writer = Writer(store, stored=said.append, failed=lambda error: failed.set())
     store.close()
     writer.write(Store(1, (SaveSession(1, b"x"),)))
     assert failed.wait(10)

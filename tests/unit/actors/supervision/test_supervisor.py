@@ -254,22 +254,22 @@ def test_the_log_tells_once_who_died_and_who_was_taken_for_dead(
 
 @going
 async def test_one_that_gets_on_with_loading_is_told_of_until_it_is_there(bench: Bench) -> None:
-    used = iter((1.0, 1.01, 2.0))
+    used = iter(((1.0, ""), (1.01, ""), (1.02, "store_unavailable"), (2.0, "")))
     bench.held = asyncio.Event()
 
     class Loading:
-        def remote(self) -> asyncio.Future[float]:
+        def remote(self) -> asyncio.Future[tuple[float, str]]:
             answer = asyncio.get_running_loop().create_future()
-            answer.set_result(next(used, 2.0))
+            answer.set_result(next(used, (2.0, "")))
             return answer
 
     actor = bench.actors["matcher-3-9"] = Actor()
-    actor.used_s = Loading()  # type: ignore[attr-defined]
+    actor.progress = Loading()  # type: ignore[attr-defined]
     bench.supervisor.spawn(PEER, 9, "")
     async with asyncio.timeout(120):
-        while len(bench.told) < 2:
+        while len(bench.told) < 3:
             await asyncio.sleep(0)
-    assert bench.told == [Loads(PEER, 9)] * 2, "not for the hundredth of a second, which others take who wait"
+    assert bench.told == [Loads(PEER, 9), Loads(PEER, 9, "store_unavailable"), Loads(PEER, 9)]
     bench.held.set()
     await bench.settle()
     assert bench.started == [(PEER, 9, "")]

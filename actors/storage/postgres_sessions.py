@@ -1,0 +1,257 @@
+"""A connection point's sessions, retained publications and dead letters in PostgreSQL.
+
+The tables are those of `session_tables.py`, with the slot as an additional first key column. Every transaction is
+fenced by the slot's owner row, whose rank is the incarnation. The coordinator saves its incarnation counter before it
+starts a process, so ranks rise across restarts of the cluster and when a slot is used again.
+
+A statement takes one array for each column, so its text does not depend on the number of rows. Text is stored as UTF-8
+in `bytea` columns, because PostgreSQL's `text` cannot hold NUL.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+from contextlib import closing
+from itertools import accumulate
+from typing import Any
+
+from actors.storage.database import StoreError
+from actors.storage.postgres import Ownership, Postgres, Statement
+from actors.storage.session_tables import (
+    DELIVERIES,
+    FOLD_RECORDS,
+    ORDERED,
+    REPLACING,
+    TABLES,
+    TOOK,
+    TOOK_KEPT,
+    Changes,
+    Condition,
+    Row,
+    Table,
+    recover,
+)
+from cluster.config import Config
+from cluster.connection_point.journal import Recovered, Write
+
+_RESOURCE = "the sessions of connection point"
+_DEAD_LETTERS = Table("dead_letters", ("upto",), ("line",))
+"""`upto` is the total size of the slot's dead letters up to the end of the line, like an offset in a file."""
+
+_TEXT = {"publisher", "filter", "policy"}
+_BYTES = {"state", "deliveries", "instance", "normal_form", "entries", "key", "record", "payload", "line"}
+
+# Queue rows are deleted soon after they are written, so vacuum runs at every opportunity, whatever the table's size.
+_EAGER = (
+    "autovacuum_vacuum_scale_factor = 0",
+    "autovacuum_vacuum_threshold = 1000",
+    "autovacuum_vacuum_cost_delay = 0",
+)
+_QUEUE = ", ".join(f"{prefix}{setting}" for prefix in ("", "toast.") for setting in _EAGER)
+_REWRITTEN = f"fillfactor = 50, {_QUEUE}"  # the free space lets an update leave the index untouched
+
+# CREATE INDEX and ALTER TABLE would lock out the other slots' writers even if they had nothing to do, hence the IF.
+SCHEMA = f"""
+DO $$ BEGIN IF to_regclass('sessions') IS NULL THEN
+CREATE TABLE sessions (
+    slot integer, session bigint, state bytea NOT NULL, deliveries bytea, PRIMARY KEY (slot, session)
+) WITH ({_REWRITTEN});
+CREATE TABLE marks (
+    slot integer, session bigint, publisher bytea, instance bytea, sequence bigint NOT NULL,
+    PRIMARY KEY (slot, session, publisher, instance));
+CREATE TABLE subscriptions (
+    slot integer, session bigint, number bigint, filter bytea NOT NULL, policy bytea NOT NULL,
+    normal_form bytea NOT NULL, PRIMARY KEY (slot, session, number));
+CREATE TABLE segments (
+    slot integer, session bigint, last bigint, first bigint NOT NULL, entries bytea NOT NULL,
+    PRIMARY KEY (slot, session, last)
+) WITH ({_QUEUE});
+ALTER TABLE segments ALTER entries SET STORAGE EXTERNAL;
+CREATE TABLE fold_records (
+    slot integer NOT NULL, session bigint NOT NULL, number bigint NOT NULL, key bytea NOT NULL, part bigint NOT NULL,
+    record bytea NOT NULL
+) WITH ({_REWRITTEN});
+CREATE UNIQUE INDEX fold_records_key ON fold_records (slot, session, number, sha256(key), part);
+ALTER TABLE fold_records REPLICA IDENTITY FULL;
+CREATE TABLE listening (slot integer, id bigint, until_us bigint NOT NULL, PRIMARY KEY (slot, id));
+CREATE TABLE took (
+    slot integer, publisher bytea, instance bytea, sequence bigint NOT NULL, used bigint NOT NULL,
+    PRIMARY KEY (slot, publisher, instance)
+) WITH ({_REWRITTEN});
+CREATE TABLE valid (
+    slot integer, publisher bytea, instance bytea, sequence bigint, time_us bigint NOT NULL, until_us bigint,
+    settled boolean NOT NULL, payload bytea NOT NULL, PRIMARY KEY (slot, publisher, instance, sequence)
+) WITH ({_QUEUE});
+CREATE TABLE replacing (
+    slot integer, publisher bytea, instance bytea, sequence bigint, key bytea NOT NULL, version bigint NOT NULL,
+    PRIMARY KEY (slot, publisher, instance, sequence)
+) WITH ({_QUEUE});
+CREATE TABLE withdrawals (
+    slot integer, publisher bytea, instance bytea, sequence bigint, used bigint NOT NULL,
+    PRIMARY KEY (slot, publisher, instance, sequence)
+) WITH ({_QUEUE});
+CREATE TABLE dead_letters (slot integer, upto bigint, line bytea NOT NULL, PRIMARY KEY (slot, upto));
+END IF; END $$;
+"""
+
+# Rule state is orphaned by a crash while its subscription was closing.
+_DELETE_ORPHANS = """
+DELETE FROM fold_records WHERE slot = %s AND NOT EXISTS (SELECT FROM subscriptions AS held
+    WHERE (held.slot, held.session, held.number) = (fold_records.slot, fold_records.session, fold_records.number))
+"""
+
+
+class PostgresSessions:
+    """The rows of one slot. `read` makes this process their owner, and must be called before `write`.
+
+    After StoreUnavailable, the caller must repeat the same call. Both methods raise Fenced once a later incarnation has
+    called `read`.
+    """
+
+    is_remote = True
+
+    def __init__(self, config: Config, slot: int, incarnation: int) -> None:
+        self._postgres = Postgres(config)
+        self._ownership = Ownership(self._postgres, f"{_RESOURCE} {slot}", incarnation)
+        self._slot = slot
+        self._letters_limit = 2 * config.durable.dead_letter_bytes  # as much as a file and its predecessor hold
+        self._letters_upto = 0
+        self._used: dict[Table, int] = {}
+
+    def read(self) -> Recovered:
+        self._postgres.create(SCHEMA)
+        self._ownership.acquire()
+        self._used = {table: self._highest(table, "used") for table in ORDERED}
+        self._letters_upto = self._highest(_DEAD_LETTERS, "upto")
+        self._ownership.write(
+            ("DELETE FROM took WHERE slot = %s AND used <= %s", (self._slot, self._used[TOOK] - TOOK_KEPT)),
+            (_DELETE_ORPHANS, (self._slot,)),
+        )
+        try:
+            return recover(self._rows)
+        except KeyError as error:
+            raise StoreError(
+                f"{self._postgres.name}: slot {self._slot} has rows of a missing session {error}"
+            ) from None
+
+    def write(self, writes: Sequence[Write]) -> None:
+        changes = Changes(writes, self._used)
+        statements = [
+            self._statement(_delete(table, condition), table, [column for column, _ in condition], rows)
+            for table, condition, rows in changes.deletions()
+        ]
+        statements += [self._statement(_put(table), table, table.columns, rows) for table, rows in changes.rows.items()]
+        upto = self._letters_upto
+        if letters := changes.dead_letters:
+            _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
+            rows, upto = list(zip(ends, letters, strict=True)), ends[-1]
+            statements += [
+                ("DELETE FROM dead_letters WHERE slot = %s AND upto <= %s", (self._slot, upto - self._letters_limit)),
+                self._statement(_put(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows),
+            ]
+        self._ownership.write(*statements)
+        self._used, self._letters_upto = changes.used, upto
+
+    def close(self) -> None:
+        self._postgres.close()
+
+    def _statement(self, sql: str, table: Table, columns: Sequence[str], rows: list[Row]) -> Statement:
+        arrays = [_array(table, *column) for column in zip(columns, zip(*rows, strict=True), strict=True)]
+        return sql, (*arrays, self._slot)
+
+    def _highest(self, table: Table, column: str) -> int:
+        select = f"SELECT coalesce(max({column}), 0) FROM {table.name} WHERE slot = %s"
+        return int(self._postgres.run((select, (self._slot,)))[0][0])
+
+    def _rows(self, table: Table) -> list[Row]:
+        rows = self._postgres.run(
+            (f"SELECT {', '.join(table.columns)} FROM {table.name} WHERE slot = %s", (self._slot,))
+        )
+        is_text = [_is_text(table, column) for column in table.columns]
+        if not any(is_text):
+            return rows
+        return [tuple(one.decode() if text else one for one, text in zip(row, is_text, strict=True)) for row in rows]
+
+
+def delete_sessions(config: Config) -> None:
+    """Delete the sessions of all slots, but not their dead letters.
+
+    The owner rows are deleted too, because a new cluster counts its incarnations from 1 again.
+    """
+    tables = sorted({table.name for table in TABLES})
+    with closing(Postgres(config)) as postgres:
+        postgres.create(SCHEMA)
+        postgres.run(
+            ("DELETE FROM owners WHERE starts_with(resource, %s)", (_RESOURCE,)), (f"TRUNCATE {', '.join(tables)}", ())
+        )
+
+
+def read_dead_letters(config: Config, slot: int | None = None) -> list[bytes]:
+    """Return the dead letters of one slot or of all slots, ordered by slot and then from oldest to newest."""
+    with closing(Postgres(config)) as postgres:
+        if postgres.run(("SELECT to_regclass('dead_letters')", ()))[0][0] is None:
+            return []
+        select = "SELECT line FROM dead_letters WHERE slot = coalesce(%s::integer, slot) ORDER BY slot, upto"
+        return [line for (line,) in postgres.run((select, (slot,)))]
+
+
+def _is_text(table: Table, column: str) -> bool:
+    return column in _TEXT or (table is REPLACING and column == "key")
+
+
+def _type(column: str) -> str:
+    return "bytea" if column in _TEXT | _BYTES else "boolean" if column == "settled" else "bigint"
+
+
+def _array(table: Table, column: str, values: tuple[Any, ...]) -> list[bytes] | str:
+    """Return a column's values as a parameter. Numbers become an array literal, which psycopg need not inspect."""
+    if _is_text(table, column):
+        return [text.encode() for text in values]
+    if column in _BYTES:
+        return list(values)
+    return f"{{{','.join(map(str, values))}}}".replace("None", "NULL")
+
+
+def _given(columns: Sequence[str]) -> str:
+    """Return a WITH clause that turns the array parameters into the rows of `given`."""
+    arrays = ", ".join(f"%{'b' if _type(column) == 'bytea' else 's'}::{_type(column)}[]" for column in columns)
+    return f"WITH given ({', '.join(columns)}) AS (SELECT * FROM unnest({arrays}))"
+
+
+def _indexed(table: Table, column: str, qualifier: str = "") -> str:
+    """Return the expression that is indexed for a key column. A rule's key can be too long for an index entry."""
+    return f"sha256({qualifier}key)" if table is FOLD_RECORDS and column == "key" else qualifier + column
+
+
+def _found(table: Table, condition: Condition) -> str:
+    """Return a FROM clause that pairs each row of `given` with the matching rows of the slot, named `found`.
+
+    OFFSET forces one index lookup for each given row. A join that was planned while the table was nearly empty would
+    scan all the slot's rows instead.
+    """
+    comparisons = " AND ".join(
+        f"{_indexed(table, column)} {operator} {_indexed(table, column, 'given.')}" for column, operator in condition
+    )
+    return f"given, LATERAL (SELECT ctid FROM {table.name} WHERE slot = %s AND {comparisons} OFFSET 0) AS found"
+
+
+@functools.cache
+def _delete(table: Table, condition: Condition) -> str:
+    given = _given([column for column, _ in condition])
+    return (
+        f"{given} DELETE FROM {table.name} WHERE ctid = ANY (ARRAY(SELECT found.ctid FROM {_found(table, condition)}))"
+    )
+
+
+@functools.cache
+def _put(table: Table) -> str:
+    given, columns = _given(table.columns), ", ".join(table.columns)
+    if table is DELIVERIES:  # as an upsert of existing rows, for the same reason as in `_found`
+        rows = "SELECT found.slot, session, deliveries, ''::bytea FROM given, LATERAL (SELECT slot FROM sessions"
+        insert = f"(slot, {columns}, state) {rows} WHERE slot = %s AND session = given.session OFFSET 0) AS found"
+    else:
+        insert = f"(slot, {columns}) SELECT %s, * FROM given"
+    key = ", ".join(_indexed(table, column) for column in table.key)
+    replace = ", ".join(f"{column} = excluded.{column}" for column in table.values)
+    return f"{given} INSERT INTO {table.name} {insert} ON CONFLICT (slot, {key}) DO UPDATE SET {replace}"

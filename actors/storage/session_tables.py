@@ -1,0 +1,241 @@
+"""The tables that hold a connection point's sessions, in terms that SQLite and PostgreSQL share.
+
+`Changes` reduces the writes of one transaction to their net effect: rows to delete, and then rows to insert or replace.
+A store therefore needs one statement for each table and kind of change, however many writes there are. `recover` turns
+the rows of all tables back into the state that the connection point loads.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from operator import itemgetter
+from typing import Any
+
+from cluster.connection_point.journal import (
+    ASIDE,
+    Append,
+    DeadLetter,
+    Discard,
+    DiscardAside,
+    EndSession,
+    ForgetMarks,
+    Recovered,
+    RemoveFold,
+    RemoveSubscription,
+    RemoveValid,
+    RemoveWithdrawal,
+    SaveDeliveries,
+    SavedSession,
+    SaveFold,
+    SaveListening,
+    SaveMark,
+    SaveSession,
+    SaveSubscription,
+    SaveValid,
+    SaveWithdrawal,
+    Took,
+    Write,
+)
+
+TOOK_KEPT = 200_000
+"""Maximum number of publishers whose last sequence number is stored.
+
+The least recently active ones are deleted when the store is opened.
+"""
+
+Row = tuple[Any, ...]
+
+
+@dataclass(frozen=True, eq=False)
+class Table:
+    """A table, or some columns of one. A row lists the values of `key` and then those of `values`."""
+
+    name: str
+    key: tuple[str, ...]
+    values: tuple[str, ...]
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        return self.key + self.values
+
+
+_PUBLICATION = ("publisher", "instance", "sequence")
+SESSIONS = Table("sessions", ("session",), ("state",))
+DELIVERIES = Table("sessions", ("session",), ("deliveries",))
+"""A column that is updated on its own, in rows that SESSIONS has inserted."""
+MARKS = Table("marks", ("session", "publisher", "instance"), ("sequence",))
+SUBSCRIPTIONS = Table("subscriptions", ("session", "number"), ("filter", "policy", "normal_form"))
+SEGMENTS = Table("segments", ("session", "last"), ("first", "entries"))
+FOLD_RECORDS = Table("fold_records", ("session", "number", "key", "part"), ("record",))
+LISTENING = Table("listening", ("id",), ("until_us",))
+TOOK = Table("took", ("publisher", "instance"), ("sequence", "used"))
+VALID = Table("valid", _PUBLICATION, ("time_us", "until_us", "settled", "payload"))
+REPLACING = Table("replacing", _PUBLICATION, ("key", "version"))
+WITHDRAWALS = Table("withdrawals", _PUBLICATION, ("used",))
+
+_OF_SESSION = (SESSIONS, MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS)
+TABLES = (*_OF_SESSION, DELIVERIES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS)
+ORDERED = (TOOK, WITHDRAWALS)
+"""The tables whose last column, `used`, numbers the rows in the order in which they were written."""
+
+Condition = tuple[tuple[str, str], ...]
+"""Pairs of a column and a comparison operator. A row is deleted if all the comparisons with given values hold."""
+
+_SETTLED: Condition = (("session", "="), ("last", "<="))
+_SETTLED_ASIDE: Condition = (*_SETTLED, ("first", ">="))
+
+
+class Changes:
+    """The net effect of a sequence of writes.
+
+    The writes are read from last to first. A row is then left out if a write that was read before it has replaced or
+    deleted it.
+
+    Args:
+        used: The highest value of the column `used` in each table of ORDERED.
+    """
+
+    def __init__(self, writes: Sequence[Write], used: dict[Table, int]) -> None:
+        self._rows: defaultdict[Table, dict[Row, Row]] = defaultdict(dict)
+        self._deleted: defaultdict[Table, defaultdict[int, set[Row]]] = defaultdict(lambda: defaultdict(set))
+        """The deleted key prefixes of each table, by their length."""
+        self._settled: dict[int, int] = {}
+        self._settled_aside: dict[int, int] = {}
+        self.dead_letters: list[bytes] = []
+        for write in reversed(writes):
+            self._add(write)
+        self.dead_letters.reverse()
+        self.rows = {table: list(reversed(rows.values())) for table in TABLES if (rows := self._rows.get(table))}
+        """The rows to insert or replace after the deletions."""
+        self.used = dict(used)
+        """The value of the argument `used` for the next transaction."""
+        for table in ORDERED:
+            if table in self.rows:
+                self.rows[table] = [(*row, number) for number, row in enumerate(self.rows[table], used[table] + 1)]
+                self.used[table] += len(self.rows[table])
+
+    def deletions(self) -> list[tuple[Table, Condition, list[Row]]]:
+        """Return each condition for deleting rows, with its table and all the values that it is applied to."""
+        found = [
+            (table, tuple((column, "=") for column in table.key[:length]), list(prefixes))
+            for table, by_length in self._deleted.items()
+            for length, prefixes in by_length.items()
+            if table is not DELIVERIES
+        ]
+        if self._settled:
+            found.append((SEGMENTS, _SETTLED, list(self._settled.items())))
+        if self._settled_aside:
+            found.append((SEGMENTS, _SETTLED_ASIDE, [(*pair, ASIDE) for pair in self._settled_aside.items()]))
+        return found
+
+    def _add(self, write: Write) -> None:
+        # The most frequent writes come first. Positional patterns are avoided because they are slow.
+        match write:
+            case Took():
+                self._put(TOOK, (write.publisher, _blob(write.instance)), write.sequence)
+            case SaveSession():
+                self._put(SESSIONS, write[:1], write.state)
+            case Append():
+                session, first, last, entries = write
+                is_settled = last <= self._settled.get(session, -1)
+                if not (is_settled or (first >= ASIDE and last <= self._settled_aside.get(session, -1))):
+                    self._put(SEGMENTS, (session, last), first, entries)
+            case Discard() | DiscardAside():
+                settled = self._settled if isinstance(write, Discard) else self._settled_aside
+                settled[write.session] = max(write.upto, settled.get(write.session, -1))
+            case SaveFold():
+                session, number, removed, records = write
+                for key, part, record in reversed(records):
+                    self._put(FOLD_RECORDS, (session, number, key, part), record)
+                for key in removed:
+                    self._delete(FOLD_RECORDS, (session, number, key))
+            case SaveValid():
+                self._put(VALID, _publication(write), *write[3:7])
+                if write.key:
+                    self._put(REPLACING, _publication(write), write.key, write.version)
+            case RemoveValid():
+                self._delete(VALID, _publication(write))
+                self._delete(REPLACING, _publication(write))
+            case SaveWithdrawal():
+                self._put(WITHDRAWALS, _publication(write))
+            case RemoveWithdrawal():
+                self._delete(WITHDRAWALS, _publication(write))
+            case SaveDeliveries():
+                self._put(DELIVERIES, write[:1], write.deliveries)
+            case SaveListening():
+                self._put(LISTENING, (0,), write.until_us)
+            case SaveMark():
+                self._put(MARKS, (write.session, write.publisher, _blob(write.instance)), write.sequence)
+            case ForgetMarks():
+                self._delete(MARKS, tuple(write))
+            case SaveSubscription():
+                self._put(SUBSCRIPTIONS, write[:2], *write[2:])
+            case RemoveSubscription():
+                self._delete(SUBSCRIPTIONS, tuple(write))
+            case RemoveFold():
+                self._delete(FOLD_RECORDS, tuple(write))
+            case EndSession():
+                for table in (*_OF_SESSION, DELIVERIES):
+                    self._delete(table, tuple(write))
+            case DeadLetter():
+                self.dead_letters.append(write.line)
+
+    def _put(self, table: Table, key: Row, *values: object) -> None:
+        deleted = self._deleted.get(table)
+        if deleted is None or not any(key[:length] in prefixes for length, prefixes in deleted.items()):
+            self._rows[table].setdefault(key, key + values)
+
+    def _delete(self, table: Table, prefix: Row) -> None:
+        self._deleted[table][len(prefix)].add(prefix)
+
+
+def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
+    """Build a connection point's saved state, given a function that returns a table's rows in any order.
+
+    Raises:
+        KeyError: A row belongs to a session that does not exist.
+    """
+    deliveries = dict(read(DELIVERIES))
+    sessions = {
+        session: SavedSession(session, state, deliveries[session] or b"", [], [], [], {})
+        for session, state in sorted(read(SESSIONS))
+    }
+    for session, publisher, blob, sequence in read(MARKS):
+        sessions[session].marks.append((publisher, _instance(blob), sequence))
+    for one in sessions.values():
+        one.marks.sort()
+    for row in sorted(read(SUBSCRIPTIONS)):
+        sessions[row[0]].subscriptions.append(SaveSubscription(*row))
+    for session, last, first, entries in sorted(read(SEGMENTS)):
+        sessions[session].segments.append((first, last, entries))
+    for session, number, key, part, record in sorted(read(FOLD_RECORDS)):
+        sessions[session].folds.setdefault(number, []).append((key, part, record))
+    took, withdrawals = (sorted(read(table), key=itemgetter(-1)) for table in ORDERED)
+    keys = {row[:3]: row[3:] for row in read(REPLACING)}
+    valid = [
+        SaveValid(row[0], _instance(row[1]), row[2], row[3], row[4], bool(row[5]), row[6], *keys.get(row[:3], ()))
+        for row in read(VALID)
+    ]
+    valid.sort(key=lambda one: (one.version, one[:3]))  # of publications with the same key, the last one is restored
+    return Recovered(
+        list(sessions.values()),
+        [Took(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],
+        valid,
+        [SaveWithdrawal(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in withdrawals],
+        max((until_us for _, until_us in read(LISTENING)), default=0),
+    )
+
+
+def _publication(write: SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal) -> Row:
+    return write.publisher, _blob(write.instance), write.sequence
+
+
+def _blob(instance: int) -> bytes:
+    """Encode a publisher instance as bytes, because SQL integers cannot hold unsigned 64-bit values."""
+    return instance.to_bytes(8, "little")
+
+
+def _instance(blob: bytes) -> int:
+    return int.from_bytes(blob, "little")
