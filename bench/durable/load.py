@@ -1,0 +1,134 @@
+"""Drives one broker from a publisher process and a subscriber process, and checks every delivery."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import statistics
+import time
+from collections.abc import Iterator
+from multiprocessing.connection import Connection
+from typing import Any
+
+from bench.common.process import busy_s, run
+from bench.common.workers import Workers
+from bench.durable.clients import GROUPS, Clients, Reading, reading
+
+DEVICES = 100
+LOADS = {
+    "stream": "one publisher sends as fast as its window allows",
+    "devices": f"{DEVICES} publishers each wait for the acknowledgement of a reading before sending the next",
+}
+ERRORS = ("lost", "duplicated", "out_of_order")
+WARM_UP_S = 0.5
+QUIET_S = 15.0
+"""Missing readings count as lost once none has arrived for this long."""
+
+
+class Tally:
+    """Counts the readings that subscribers receive, and those that are repeated or overtaken."""
+
+    def __init__(self) -> None:
+        self.distinct = self.duplicated = self.out_of_order = 0
+        self.last_s = 0.0
+        self._expected: dict[tuple[int, int], int] = {}
+        self._skipped: set[tuple[int, int]] = set()
+
+    def receive(self, one: Reading) -> None:
+        publisher, n, group = one["publisher"], one["n"], one["group"]
+        expected = self._expected.get((publisher, group), group)
+        self.last_s = time.monotonic()
+        if n >= expected:
+            if n > expected:
+                self._skipped.update((publisher, missing) for missing in range(expected, n, GROUPS))
+            self._expected[publisher, group] = n + GROUPS
+            self.distinct += 1
+        elif (publisher, n) in self._skipped:
+            self._skipped.remove((publisher, n))
+            self.distinct += 1
+            self.out_of_order += 1
+        else:
+            self.duplicated += 1
+
+
+async def _subscribe(clients: Clients, pipe: Connection) -> None:
+    tally = Tally()
+    async with contextlib.AsyncExitStack() as closing:
+        for group in range(GROUPS):
+            await clients.subscribe(group, tally.receive, closing)
+        pipe.send(None)
+        while (total := await asyncio.to_thread(pipe.recv)) is not None:
+            asked_s = time.monotonic()
+            while tally.distinct < total and time.monotonic() - max(tally.last_s, asked_s) < QUIET_S:
+                await asyncio.sleep(0.01)
+            errors = total - tally.distinct, tally.duplicated, tally.out_of_order
+            pipe.send((tally.last_s, dict(zip(ERRORS, errors, strict=True))))
+
+
+async def _publish(clients: Clients, pipe: Connection) -> None:
+    sent = [0] * DEVICES
+    latencies_s: list[float] = []
+
+    def readings(publisher: int, end_s: float) -> Iterator[Reading]:
+        while time.monotonic() < end_s:
+            sent[publisher] += 1
+            yield reading(publisher, sent[publisher] - 1)
+
+    async def device(publisher: int, end_s: float) -> None:
+        for one in readings(publisher, end_s):
+            begun_s = time.monotonic()
+            await clients.publish(publisher, one)
+            latencies_s.append(time.monotonic() - begun_s)
+
+    async with contextlib.AsyncExitStack() as closing:
+        await clients.connect_publishers(DEVICES, closing)
+        pipe.send(None)
+        while (order := await asyncio.to_thread(pipe.recv)) is not None:
+            (load, seconds), begun_s = order, time.monotonic()
+            latencies_s.clear()
+            if load == "stream":
+                await clients.stream(0, readings(0, begun_s + seconds))
+            else:
+                await asyncio.gather(*(device(publisher, begun_s + seconds) for publisher in range(DEVICES)))
+            pipe.send((begun_s, sum(sent), statistics.median(latencies_s or [0.0])))
+
+
+def subscribers(clients: Clients, pipe: Connection) -> None:
+    run(_subscribe(clients, pipe))
+
+
+def publishers(clients: Clients, pipe: Connection) -> None:
+    run(_publish(clients, pipe))
+
+
+async def measure(clients: Clients, seconds: float, runs: int) -> dict[str, Any]:
+    """Return each load's median rate of acknowledged and delivered readings, and the errors of all runs together."""
+    results: dict[str, Any] = {}
+    with contextlib.closing(Workers()) as workers:
+        for target in (subscribers, publishers):
+            workers.start(target.__name__, target, clients)
+        for name in workers.pids:
+            await workers.receive(name)
+        total = 0
+        for load in LOADS:
+            rates, cpu_us, latencies_ms = [], [], []
+            for duration_s in (min(WARM_UP_S, seconds), *[seconds] * runs):
+                before, busy_before_s = total, busy_s()
+                workers.send("publishers", (load, duration_s))
+                begun_s, total, latency_s = await workers.receive("publishers")
+                workers.send("subscribers", total)
+                last_s, errors = await workers.receive("subscribers")
+                rates.append(round((total - before) / (last_s - begun_s)))
+                cpu_us.append((busy_s() - busy_before_s) / (total - before) * 1e6)
+                latencies_ms.append(latency_s * 1e3)
+            results[load] = {
+                "per_second": statistics.median(rates[1:]),
+                "range": [min(rates[1:]), max(rates[1:])],
+                "machine_cpu_us": round(statistics.median(cpu_us[1:]), 1),
+            }
+            if load == "devices":
+                results[load]["acknowledged_ms"] = round(statistics.median(latencies_ms[1:]), 2)
+        for name in workers.pids:
+            workers.send(name, None)
+        await asyncio.to_thread(workers.close)
+    return results | errors
