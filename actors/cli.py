@@ -44,6 +44,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("abort", "scale", "Abort the running scaling operation."),
         CommandEntry("autoscaler", "autoscaler", "Inspect and control the autoscaler."),
         CommandEntry("policy", "policy", "Check a scaling policy."),
+        CommandEntry("store", "store", "Move data to PostgreSQL, and print dead letters."),
         CommandEntry("config", "config", "Show example settings, dashboards and a systemd unit."),
     ),
     "Security": (

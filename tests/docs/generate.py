@@ -218,6 +218,7 @@ TOPICS = {
     "reference/commands.md": (
         Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|config|completion)"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
+        Topic("store", "Stored state", "kittiwake store"),
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
         Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
         Topic("conditions", "Conditions", "kittiwake condition"),

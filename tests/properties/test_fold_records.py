@@ -118,7 +118,7 @@ def test_rows_without_a_subscription_are_removed_when_the_file_is_opened(tmp_pat
     paths, rows = (tmp_path / "sessions.db", DeadLetters(tmp_path / "letters", 1000)), [(b"r", 0, b"row")]
     with closing(SessionStore(*paths)) as store:
         store.write([SaveSession(1, b""), SaveSubscription(1, 0, "", "block", b""), SaveListening(7)])
-        store.write(SaveFold(session, number, [], rows) for session, number in ((1, 0), (1, 1), (2, 0)))
+        store.write([SaveFold(session, number, [], rows) for session, number in ((1, 0), (1, 1), (2, 0))])
     with closing(SessionStore(*paths)) as store:
         found = store.read()
     assert ([one.folds for one in found.sessions], found.listening_us) == ([{0: rows}], 7)

@@ -166,7 +166,7 @@ def test_a_command_that_is_none_is_told_what_is_like_it(typed: str, said: str) -
 def test_the_shell_completes_commands() -> None:
     environment = {"_KITTIWAKE_COMPLETE": "bash_complete", "COMP_WORDS": "kittiwake st", "COMP_CWORD": "1"}
     result = CliRunner(env=environment).invoke(main, prog_name="kittiwake")
-    assert result.output.splitlines() == ["plain,stop", "plain,status"]
+    assert result.output.splitlines() == ["plain,stop", "plain,status", "plain,store"]
 
 
 HEAVY = {

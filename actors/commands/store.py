@@ -1,0 +1,73 @@
+"""`kittiwake store`: moves a data directory to PostgreSQL, and prints dead letters from either store."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+from msgspec.structs import replace
+
+from actors.commands.choosing import chosen_config, given_config
+from actors.commands.failures import CommandFailure
+from actors.commands.options import cluster_option, config_option
+from cluster.config import load_config
+
+
+@click.group(short_help="Move data to PostgreSQL, and print dead letters.")
+def store() -> None:
+    """Work with a cluster's stored state.
+
+    \b
+    kittiwake store import --config cluster.yaml
+    kittiwake store dead-letters
+    """
+
+
+@store.command("import", short_help="Copy a stopped cluster's data directory to PostgreSQL.")
+@config_option
+@click.option(
+    "--directory",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    help="The data directory to import. Default: data_directory of the configuration.",
+)
+def import_(config_path: str | None, directory: Path | None) -> None:
+    """Copy a stopped cluster's data directory to the empty database that store.url names.
+
+    Everything that is copied is read back and compared. The data directory is not changed. If the import is
+    interrupted, run it again.
+
+    \b
+    kittiwake store import --config cluster.yaml
+    kittiwake store import --config cluster.yaml --directory /backup/city
+    """
+    config = load_config(given_config(config_path))
+    if config.store.url is None:
+        raise CommandFailure("store.url is not set; add it to the configuration file, and name that file with --config")
+    if directory is not None:
+        config = replace(config, data_directory=str(directory.absolute()))
+    from actors.storage.session_import import import_sessions
+    from actors.storage.store_import import Part, import_directory
+
+    parts: list[Part] = [import_sessions]
+    if import_directory(config, parts, click.echo):
+        click.echo(f"imported and verified {config.directory}; `kittiwake up` now resumes from the store")
+    else:
+        click.echo(f"{config.directory} was imported before; nothing has changed")
+
+
+@store.command("dead-letters", short_help="Print the dead letters as JSON lines.")
+@cluster_option
+@click.option("--slot", type=click.IntRange(0, 2046), metavar="SLOT", help="Only those of this connection point.")
+def dead_letters(config_path: str | None, slot: int | None) -> None:
+    """Print the notifications that reached their delivery limit, as JSON lines.
+
+    The lines are ordered by connection point, and then from oldest to newest. The cluster need not be running.
+
+    \b
+    kittiwake store dead-letters --config cluster.yaml
+    """
+    from actors.storage.session_stores import read_dead_letters
+
+    for line in read_dead_letters(chosen_config(config_path), slot):
+        click.echo(line)

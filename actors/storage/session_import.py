@@ -1,0 +1,81 @@
+"""Copies the connection points' SQLite files and dead letters to PostgreSQL, one slot at a time."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+from actors.storage import postgres_sessions, session_store
+from actors.storage.database import StoreError
+from cluster.config import Config
+from cluster.connection_point.journal import (
+    Append,
+    DeadLetter,
+    Recovered,
+    SaveDeliveries,
+    SaveFold,
+    SaveListening,
+    SaveMark,
+    SaveSession,
+    Write,
+)
+
+BATCH_BYTES = 8 << 20
+ROW_BYTES = 100
+"""What a write counts for in a batch, in addition to its byte strings."""
+INCARNATION = 0
+"""Lower than that of any connection point."""
+
+
+def import_sessions(source: Path, config: Config) -> list[str]:
+    """Copy and verify all slots, and return a line with the totals. Raises StoreError.
+
+    Args:
+        source: A folder with copies of the databases. The dead letters are read from the data directory.
+    """
+    totals: Counter[str] = Counter()
+    for slot in session_store.slots_in(config.directory):
+        with closing(session_store.SessionFiles(source, slot, config.durable.dead_letter_bytes)) as files:
+            saved = files.read()
+        letters = session_store.read_dead_letters(config.directory, slot)
+        with closing(postgres_sessions.PostgresSessions(config, slot, INCARNATION)) as store:
+            store.read()
+            for batch in _batches(_writes(saved)):
+                store.write(batch)
+            store.write([DeadLetter(line) for line in letters])  # in one batch, so the size limit deletes none
+            if store.read() != saved or postgres_sessions.read_dead_letters(config, slot) != letters:
+                raise StoreError(f"the sessions of slot {slot} differ after they were copied to the store")
+        totals.update(sessions=len(saved.sessions), valid=len(saved.valid), letters=len(letters))
+    return [
+        f"durable sessions: {totals['sessions']:,}, retained publications: {totals['valid']:,}, "
+        f"dead letters: {totals['letters']:,}"
+    ]
+
+
+def _writes(saved: Recovered) -> Iterator[Write]:
+    """Yield the writes that give an empty store this content."""
+    for one in saved.sessions:
+        yield SaveSession(one.session, one.state)
+        yield SaveDeliveries(one.session, one.deliveries)
+        yield from one.subscriptions
+        yield from (SaveMark(one.session, *mark) for mark in one.marks)
+        yield from (Append(one.session, *segment) for segment in one.segments)
+        for number, records in one.folds.items():
+            yield from (SaveFold(one.session, number, [], [record]) for record in records)
+    yield from (*saved.took, *saved.valid, *saved.withdrawals)
+    yield SaveListening(saved.listening_us)
+
+
+def _batches(writes: Iterable[Write]) -> Iterator[list[Write]]:
+    batch: list[Write] = []
+    size = 0
+    for write in writes:
+        batch.append(write)
+        values = write.records[0] if isinstance(write, SaveFold) else write
+        size += ROW_BYTES + sum(len(value) for value in values if isinstance(value, bytes))
+        if size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    yield batch

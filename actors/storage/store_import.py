@@ -1,0 +1,159 @@
+"""Copies a stopped cluster's data directory to an empty PostgreSQL store, for `kittiwake store import`.
+
+A marker document is written first, and completed after every part has been read back and compared. No cluster starts
+on a store with an incomplete marker, so a repeated import can safely empty that store and begin again.
+
+Opening an SQLite file changes it, so the import opens only temporary copies.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import secrets
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import msgspec
+
+from actors.storage.database import StoreError, StoreUnavailable
+from actors.storage.locks import UNSUPPORTED
+from actors.storage.postgres import Documents, Postgres
+from actors.storage.store import store_path
+from cluster.config import Config
+
+MARKER = "import"
+COPIED = ("*.db", "*.db-wal", "*.db-journal", "*.json")
+
+Part = Callable[[Path, Config], list[str]]
+"""Copies and verifies one kind of data, given a copy of the files in COPIED, and returns lines that describe it."""
+
+
+class Marker(msgspec.Struct):
+    attempt: str
+    """A random id, which detects a second import that runs at the same time."""
+    source: str
+    """A hash of the imported databases."""
+    is_complete: bool = False
+
+
+def import_directory(config: Config, parts: list[Part], report: Callable[[str], None]) -> bool:
+    """Import `config.directory`. Return False, and change nothing, if the store already has that very data.
+
+    Raises:
+        StoreError: The cluster is running, the store is not empty, or the data cannot be read or copied.
+    """
+    directory = config.directory
+    if not has_sqlite_data(directory):
+        raise StoreError(f"{directory} holds no cluster's data; --directory chooses another folder")
+    with _stopped(directory), _copy_of(directory) as source, contextlib.closing(Postgres(config)) as postgres:
+        marker = Marker(secrets.token_hex(8), _fingerprint(source))
+        if not _begin(postgres, marker):
+            return False
+        try:
+            for part in parts:
+                for line in part(source, config):
+                    report(line)
+            _replace_marker(postgres, marker, msgspec.structs.replace(marker, is_complete=True))
+        except StoreError as error:
+            advice = "; the import is incomplete: run it again" * isinstance(error, StoreUnavailable)
+            raise type(error)(str(error).replace(str(source), str(directory)) + advice) from error
+    return True
+
+
+def check_imported(postgres: Postgres, config: Config, *, fresh: bool) -> None:
+    """Raise StoreError if a cluster would start without data that belongs in its store. The schema must exist."""
+    marker = _read_marker(postgres)
+    if fresh:
+        Documents(postgres).delete(MARKER)
+    elif marker is not None and not marker.is_complete:
+        raise StoreError(
+            f"{postgres.name}: an import is running or was interrupted; `kittiwake store import` completes it, and "
+            "`kittiwake up --fresh` starts without its sessions"
+        )
+    elif (
+        marker is None and has_sqlite_data(config.directory) and not postgres.run(("SELECT 1 FROM owners LIMIT 1", ()))
+    ):
+        raise StoreError(
+            f"{config.directory} holds a cluster's data, but the store is empty; `kittiwake store import` copies that "
+            "data to the store, and `kittiwake up --fresh` starts without it"
+        )
+
+
+def has_sqlite_data(directory: Path) -> bool:
+    return store_path(directory).exists() or any(directory.glob("sessions-*.db"))
+
+
+@contextlib.contextmanager
+def _stopped(directory: Path) -> Iterator[None]:
+    """Keep a cluster from starting in the directory. Raises StoreError if any process of a cluster is using it."""
+    with contextlib.ExitStack() as held:
+        # The coordinator uses flock. SQLite uses record locks, which a connection point keeps if it outlives `up`.
+        for pattern, lock in (("coordinator.lock", fcntl.flock), ("*.db", fcntl.lockf)):
+            for path in directory.glob(pattern):
+                try:
+                    lock(held.enter_context(path.open("rb")), fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    raise StoreError(f"a cluster is running in {directory}; `kittiwake stop` ends it") from None
+                except OSError as error:
+                    if error.errno not in UNSUPPORTED:
+                        raise StoreError(f"{path}: {error.strerror}") from error
+        yield
+
+
+@contextlib.contextmanager
+def _copy_of(directory: Path) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="kittiwake-import-") as folder:
+        for path in (path for pattern in COPIED for path in directory.glob(pattern)):
+            try:
+                shutil.copyfile(path, Path(folder, path.name))
+            except OSError as error:
+                raise StoreError(
+                    f"cannot copy {path} to {folder}: {error.strerror}; TMPDIR chooses the folder"
+                ) from error
+        yield Path(folder)
+
+
+def _fingerprint(source: Path) -> str:
+    digest = hashlib.sha256()
+    for path in sorted(source.glob("*.db*")):
+        with path.open("rb") as file:
+            digest.update(path.name.encode() + hashlib.file_digest(file, "sha256").digest())
+    return digest.hexdigest()
+
+
+def _begin(postgres: Postgres, marker: Marker) -> bool:
+    """Leave the store with nothing but this marker. Return False if the same data was imported before."""
+    postgres.create()
+    listed = "SELECT quote_ident(tablename) FROM pg_tables WHERE schemaname = current_schema AND tablename <> 'format'"
+    tables = sorted(name for (name,) in postgres.run((listed, ())))
+    earlier = _read_marker(postgres)
+    if earlier is not None and not earlier.is_complete:
+        postgres.run(
+            (f"TRUNCATE {', '.join(tables)}", ()),
+            ("INSERT INTO documents VALUES (%s, %s)", (MARKER, msgspec.json.encode(marker))),
+        )
+        return True
+    if earlier is not None and earlier.source == marker.source:
+        return False
+    if used := [name for name in tables if postgres.run((f"SELECT 1 FROM {name} LIMIT 1", ()))]:
+        raise StoreError(
+            f"{postgres.name}: the store is not empty (tables {', '.join(used)}); use another database, or "
+            f'delete all its data with: DROP SCHEMA "{postgres.schema}" CASCADE'
+        )
+    Documents(postgres).put(MARKER, msgspec.json.encode(marker))
+    return True
+
+
+def _read_marker(postgres: Postgres) -> Marker | None:
+    content = Documents(postgres).get(MARKER)
+    return None if content is None else msgspec.json.decode(content, type=Marker)
+
+
+def _replace_marker(postgres: Postgres, old: Marker, new: Marker) -> None:
+    update = "UPDATE documents SET content = %s WHERE name = %s AND content = %s RETURNING true"
+    if not postgres.run((update, (msgspec.json.encode(new), MARKER, msgspec.json.encode(old)))):
+        raise StoreError(f"{postgres.name}: another import or a cluster has taken over the store")
