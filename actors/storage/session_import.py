@@ -64,7 +64,9 @@ def _writes(saved: Recovered) -> Iterator[Write]:
         yield from (Append(one.session, *segment) for segment in one.segments)
         for number, records in one.folds.items():
             yield from (SaveFold(one.session, number, [], [record]) for record in records)
-    yield from (*saved.took, *saved.valid, *saved.withdrawals)
+    yield from saved.took
+    yield from saved.valid
+    yield from saved.withdrawals
     yield SaveListening(saved.listening_us)
 
 

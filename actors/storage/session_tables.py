@@ -197,7 +197,7 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     Raises:
         KeyError: A row belongs to a session that does not exist.
     """
-    deliveries = dict(read(DELIVERIES))
+    deliveries: dict[int, bytes | None] = dict(read(DELIVERIES))
     sessions = {
         session: SavedSession(session, state, deliveries[session] or b"", [], [], [], {})
         for session, state in sorted(read(SESSIONS))

@@ -35,7 +35,7 @@ class Tally:
         self._skipped: set[tuple[int, int]] = set()
 
     def receive(self, one: Reading) -> None:
-        publisher, n, group = one["publisher"], one["n"], one["group"]
+        publisher, n, group = int(one["publisher"]), int(one["n"]), int(one["group"])
         expected = self._expected.get((publisher, group), group)
         self.last_s = time.monotonic()
         if n >= expected:
@@ -104,6 +104,7 @@ def publishers(clients: Clients, pipe: Connection) -> None:
 async def measure(clients: Clients, seconds: float, runs: int) -> dict[str, Any]:
     """Return each load's median rate of acknowledged and delivered readings, and the errors of all runs together."""
     results: dict[str, Any] = {}
+    errors: dict[str, int] = {}
     with contextlib.closing(Workers()) as workers:
         for target in (subscribers, publishers):
             workers.start(target.__name__, target, clients)

@@ -25,6 +25,11 @@ ASIDE = 1 << 62
 
 It is far above any normal position.
 """
+BACKLOG = 100_000
+"""The number of writes and callbacks that may wait for the store before logins to durable sessions are refused.
+
+Publishers are limited by their windows, but a client that keeps reconnecting would add to the backlog without end.
+"""
 
 # The write operations in a Store instruction. They identify a session by its number, which is never reused.
 
@@ -283,6 +288,11 @@ class Journal:
     def has_callbacks(self) -> bool:
         """Whether a callback waits for the current batch to be written."""
         return bool(self._actions)
+
+    @property
+    def is_backlogged(self) -> bool:
+        """Whether the current batch has reached BACKLOG while an earlier batch waits for the store."""
+        return bool(self.waits_for) and len(self._writes) + len(self._actions) >= BACKLOG
 
     def write(self, write: Write) -> None:
         """Add a write to the current batch."""

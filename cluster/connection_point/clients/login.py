@@ -172,6 +172,8 @@ class Login:
             raise Refusal(
                 "durable", f"{self._durable.sessions} durable sessions live here, the limit (durable.sessions)"
             )
+        if hello.durable and self._resident_sessions.journal.is_backlogged:
+            raise Refusal("unavailable", "durable sessions are waiting for disk space or for the store")
         if older is not None:
             self.take_over(older, same_instance=older.instance == hello.instance)
         if connection.endpoint.discards_durable_session:

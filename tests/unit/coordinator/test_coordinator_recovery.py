@@ -341,6 +341,17 @@ def test_one_that_gets_on_with_loading_is_not_given_up() -> None:
     check_over(control, M1)
 
 
+def test_a_starting_process_that_waits_for_the_store_is_reported():
+    control = served()
+    control.silent.add(M1)
+    control.die(M1)
+    for cause in ("store_unavailable", ""):
+        control.feed(Loads(M1, control.running[M1], cause))
+        (row,) = [row for row in control.machine.status()["members"] if row["state"] == "starting"]
+        assert row.get("counters") == ({cause: 1} if cause else None)
+        assert control.machine.gauges().get("store_unavailable", 0) == bool(cause)
+
+
 def test_one_that_joins_when_it_was_given_up_already_is_not_taken() -> None:
     """The process was stopped while its Join was in flight; a replacement will be started."""
     control = served()

@@ -4,10 +4,14 @@ import asyncio
 import contextlib
 import random
 
+import pytest
+
 from actors.runtime import start
 from actors.storage import waiting
 from actors.storage.database import Fenced
 from cluster import connect
+from cluster.connection_point import journal
+from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT
 from tests.unit.actors.runtime.test_shells import Sockets
 from tests.unit.actors.storage.contract.test_sessions import saved
@@ -78,6 +82,26 @@ async def test_it_reports_a_commit_that_does_not_return(proxied, proxy, tmp_path
 
     assert await waits_and_resumes(proxied, tmp_path, outage()) == AWAY
     assert "waits for the store: PostgreSQL has not answered" in caplog.text
+
+
+@conversation
+async def test_the_backlog_of_a_long_outage_is_bounded(proxied, proxy, tmp_path, monkeypatch):
+    monkeypatch.setattr(journal, "BACKLOG", 3)
+    async with serving(proxied, tmp_path) as (cluster, publisher, kept):
+        backlog = cluster.roles[HOME].machine.parts.journal
+        with proxy.cut():
+            await publisher.publish({"n": 1}, ack="none")
+            await until(lambda: backlog.waits_for)
+            batches = backlog.pending
+            await publisher.publish({"n": 2}, ack="none")
+            logins = [asyncio.ensure_future(connect(cluster.doors[0], client_id=name, durable=True)) for name in "ab"]
+            await until(lambda: backlog.is_backlogged)
+            with pytest.raises(KittiwakeError, match="waiting for disk space or for the store"):
+                await connect(cluster.doors[0], client_id="late", durable=True, connect_timeout_s=0.3)
+            assert backlog.pending == batches
+        for client in await asyncio.gather(*logins):
+            await client.close()
+        assert [(await anext(kept)).attributes["n"] for _ in range(2)] == [1, 2]
 
 
 @conversation
