@@ -46,10 +46,11 @@ def import_(config_path: str | None, directory: Path | None) -> None:
         raise CommandFailure("store.url is not set; add it to the configuration file, and name that file with --config")
     if directory is not None:
         config = replace(config, data_directory=str(directory.absolute()))
+    from actors.storage.postgres_coordinator import import_coordinator
     from actors.storage.session_import import import_sessions
     from actors.storage.store_import import Part, import_directory
 
-    parts: list[Part] = [import_sessions]
+    parts: list[Part] = [import_sessions, import_coordinator]
     if import_directory(config, parts, click.echo):
         click.echo(f"imported and verified {config.directory}; `kittiwake up` now resumes from the store")
     else:
