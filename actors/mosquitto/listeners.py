@@ -17,7 +17,7 @@ RESTRICTIONS: Final = {
     "psk_hint": "pre-shared TLS keys are not supported",
     "bind_interface": "a listener binds to an address, not to an interface",
     "tls_engine": "OpenSSL engines are not supported",
-    "enable_proxy_protocol": "the PROXY protocol is not supported",
+    "enable_proxy_protocol": "the PROXY protocol needs the proxies' addresses in client_port.proxies",
     "use_subject_as_username": "a certificate's user name is its common name, not its whole subject",
 }
 """Unsupported Mosquitto options that prevent a listener from being converted.

@@ -69,6 +69,9 @@ def local_client(
         user, password = config.web.user, read_secret(config)
 
     def connector_to(address: str | None) -> Connector:
+        if address == config.client_port.advertise:
+            address = None  # the load balancer may be unreachable from here, or have another certificate
+
         async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
             host, port = parse_address(address or await _any_address(config))
             host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)

@@ -99,7 +99,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the session outlives the connection.
 
     One connection point, the session's home, stores its subscriptions and unacknowledged notifications on disk. Other
-    connection points answer with Bye `redirect`.
+    connection points answer with Bye `redirect`, or forward the client if they share their ports.
     """
     expires_s: int = 0
     """How long a disconnected durable session is kept. 0 keeps the session's value, or uses the broker's default."""
@@ -611,7 +611,7 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
     reason: str
     """Why the connection closes, as a message for people."""
     address: str = ""
-    """With the code `redirect`, the host:port to connect to instead. Otherwise ""."""
+    """With the code `redirect`, the host:port to connect to instead, or "" to try the same one again. Otherwise ""."""
 
 
 class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):

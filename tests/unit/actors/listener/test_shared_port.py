@@ -13,9 +13,12 @@ from actors.listener.clients import Clients
 from cluster.client import connect
 from cluster.config import ClientPort, MqttListener, MqttSettings, Timing, config_from
 from cluster.connection_point.clients.forwarded_clients import WINDOW_BYTES
+from cluster.connection_point.peer_messages import PeerMessages
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.messages import CONNECTION_POINT, Peer
+from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer, Received, Serve, Users
+from cluster.mqtt.packets import DisconnectPacket, Properties
 from cluster.mqtt.reasons import Reason
+from cluster.testing import LocalCluster
 from cluster.users.document import Role, User, UsersDocument
 from cluster.users.secrets import stored_secret
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
@@ -332,3 +335,44 @@ async def test_a_forwarded_client_is_pinged_often_but_may_be_silent_for_long():
             assert not any(isinstance(one, Bye) for one in frames)
             pings += frames.count(Ping())
         wire.writer.close()
+
+
+@conversation
+async def test_a_login_forwarded_during_a_recovery_waits_until_its_home_knows_the_users(monkeypatch):
+    async with shared_cluster(apart=True) as cluster:
+        await cluster.set_users(USERS)
+        home, front = Peer(CONNECTION_POINT, 0), cluster.point(1)
+        await leave_session(cluster, 0, client_id="ann/lab", user="ann", password=SECRET)
+        former, delayed, take = cluster.point(0), [], PeerMessages.take
+
+        def delay_the_users(messages, peer, message):
+            if isinstance(message, Users | Serve) and messages is not front._peer_messages:
+                delayed.append(message)
+            else:
+                take(messages, peer, message)
+
+        monkeypatch.setattr(PeerMessages, "take", delay_the_users)
+        await cluster.die(home)
+        await until(lambda: len(delayed) == 2 and not front.parts.membership.recovering)
+        assert cluster.point(0) is not former
+        wire = await Wire().open(cluster, 1, durable_hello("/lab", user="ann", password=SECRET))
+        await until(lambda: cluster.point(0)._forwarded._early or cluster.point(0)._forwarded.endpoints)
+        monkeypatch.undo()
+        for message in delayed:
+            cluster.shells[home].dispatch(Received(COORDINATOR_PEER, message))
+        welcome = await wire.next()
+        assert (welcome.resumed, welcome.client_id) == (True, "ann/lab")
+        wire.writer.close()
+
+
+@conversation
+async def test_a_forwarded_mqtt_client_is_sent_away_when_its_forwarder_leaves():
+    async with LocalCluster(connection_points=2) as cluster:
+        ports = [await cluster.listen_mqtt(connection_point=slot) for slot in (0, 1)]
+        session = {"clean_start": False, "properties": Properties(session_expiry_interval=60)}
+        await Device().connect(ports[0], **session)
+        forwarded = await Device().connect(ports[1], **session)
+        assert forwarded.answer.session_present
+        await cluster.admin.scale(connection_points=1)
+        assert (await forwarded.get(DisconnectPacket)).reason == Reason.USE_ANOTHER_SERVER
+        await Device.close_all()
