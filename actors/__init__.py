@@ -1,6 +1,7 @@
 """The processes of a cluster and the command line. This package does the I/O; `cluster/` makes the decisions.
 
-Each package imports only those listed above it, except that `commands/` loads `web/` and `demo/` when it runs them.
+Each package imports only those listed above it, except that `commands/` loads `web/` and `demo/` when it runs them,
+and `supervision/` likewise loads `cluster_services.py`.
 
     background.py  lowers the scheduling priority of long computations
     pausable.py    read-side backpressure for asyncio protocols
@@ -12,7 +13,9 @@ Each package imports only those listed above it, except that `commands/` loads `
     supervision/   the Ray actors, and how they are started, monitored and replaced
     startup/       checks before a start, the local Ray head, and the registry of running clusters
     launch.py      starts and stops a whole cluster (public)
+    detached.py    starts, attaches to and stops a cluster that outlives `kittiwake up`
     commands/      the subcommands of `kittiwake`
+    cluster_services.py  what the coordinator of a cluster with a store runs in place of `kittiwake up`
     web/           the web server for the live map and the console
     demo/          the self-checking run behind `kittiwake demo`
     cli.py         the `kittiwake` entry point (public)

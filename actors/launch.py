@@ -3,6 +3,8 @@
 The launcher runs no part of the cluster itself. It creates the coordinator's actor, which creates the others, all
 detached and in the namespace `kittiwake-NAME`. On shutdown, the connection points send Bye, every role closes its
 ports, and the processes exit. The launcher then seals any matched output that the exit points left unsealed.
+
+`detached.py` starts a cluster that outlives its launcher.
 """
 
 from __future__ import annotations
@@ -24,14 +26,18 @@ import msgspec
 
 from actors.commands.admin_client import RunFile, admin_of, read_status, remove_run_file, write_run_file
 from actors.startup import interrupting
+from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.local_ray import LOOPBACK, LocalRay
 from actors.startup.obstacles import check_start, metrics_port_taken
 from actors.startup.progress import StepProgress
+from actors.startup.ray_facts import coordinator_actors
 from actors.startup.ray_output import ray_output
-from actors.startup.run_files import mark_ending
+from actors.startup.run_files import forget_run_file, mark_ending
+from actors.startup.run_record import DEAD_S, delete_record, has_coordinator, read_record
+from actors.storage.shared_store import open_store
+from actors.storage.stored_users import check_stored_users
 from actors.storage.users_file import UsersFile
 from actors.supervision.spares import PREFIX
-from actors.supervision.standby import NAMES
 from actors.supervision.supervisor import STOP_S
 from autoscaler.grid import Grid
 from autoscaler.inputs.signals import LAYERS
@@ -45,7 +51,18 @@ from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR
 from cluster.readings.devices import with_devices
 
-__all__ = ["Broker", "launch", "prepare_environment", "read_status"]
+__all__ = [
+    "Broker",
+    "broker_of",
+    "follow",
+    "init_ray",
+    "join_output",
+    "launch",
+    "prepare_environment",
+    "read_status",
+    "start_cluster",
+    "with_policy",
+]
 
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
@@ -104,11 +121,18 @@ async def launch(
         KittiwakeError: A port or the data directory is in use, or a role failed to start. Anything already started is
             stopped.
     """
-    policy = None if config.autoscaler is None else load_policy(config.autoscaler)
-    if policy is not None:
-        config = follow(config, policy)
-    users = UsersFile(config, log.warning if say is None else say)
-    users.check()
+    config, policy = with_policy(config)
+    users = None
+    if config.store.url is None:
+        users = UsersFile(config, log.warning if say is None else say)
+        users.check()
+    else:  # the coordinator reads the users from the store
+        with open_store(config) as store:
+            if read_record(store) is not None and await has_coordinator(store, DEAD_S):
+                raise KittiwakeError(f"cluster {config.name!r} is running already; `kittiwake stop` ends it")
+            check_stored_users(store, config, log.warning if say is None else say)
+    if config.is_detached:  # otherwise the coordinator would serve the web page, which `launch` does not include
+        config = msgspec.structs.replace(config, web=msgspec.structs.replace(config.web, enabled=False))
     progress = StepProgress(say)
     progress.step("waiting for the processes of an earlier cluster to end")
     try:
@@ -132,23 +156,20 @@ async def launch(
 
 @contextlib.asynccontextmanager
 async def _launched(
-    ray: Any, config: Config, fresh: bool, policy: ScalingPolicy | None, users: UsersFile, progress: StepProgress
+    ray: Any, config: Config, fresh: bool, policy: ScalingPolicy | None, users: UsersFile | None, progress: StepProgress
 ) -> AsyncIterator[Broker]:
-    own = config.ray.address is None
-    await _init_ray(ray, config)
+    await init_ray(ray, config)
     actors: list[Any] = []
     up = False
+    run: RunFile | None = None
     keeping: asyncio.Task[None] | None = None
-    joining = asyncio.create_task(asyncio.to_thread(_join_output, config))
+    joining = asyncio.create_task(asyncio.to_thread(join_output, config))
     try:
-        try:
-            broker = await _start(ray, config, own, actors, fresh, policy, users, progress)
-        except TimeoutError as error:
-            what = f"the cluster is not up, and nothing has changed for {config.ray.start_timeout_s} s"
-            raise KittiwakeError(f"{what} while {progress.what}") from error
+        broker, run = await start_cluster(ray, config, actors, fresh, policy, users, progress)
+        write_run_file(config, run)
         await joining
         up = True
-        keeping = asyncio.create_task(users.keep(broker.admin))
+        keeping = None if users is None else asyncio.create_task(users.keep(broker.admin))
         yield broker
     finally:
         if keeping is not None:
@@ -157,6 +178,10 @@ async def _launched(
         progress.step("ending the cluster's processes")
         await _stop(ray, actors, patient=up)
         remove_run_file(config)
+        if run is not None and config.is_detached:
+            with contextlib.suppress(KittiwakeError), open_store(config) as store:
+                delete_record(store, run)
+            forget_run_file(config)
         await asyncio.to_thread(ray.shutdown)
         with contextlib.suppress(KittiwakeError):
             (await joining).close()
@@ -165,12 +190,13 @@ async def _launched(
             await asyncio.to_thread(_seal_output, config)
 
 
-def _join_output(config: Config) -> contextlib.ExitStack:
+def join_output(config: Config) -> contextlib.ExitStack:
+    """Mark the matched output, if there is any, as in use until the result is closed. Raises OutputError."""
     if config.output.path is None:
         return contextlib.ExitStack()
-    from actors.storage.output_writer import join_output  # needs pyarrow
+    from actors.storage import output_writer  # needs pyarrow
 
-    return join_output(config)
+    return output_writer.join_output(config)
 
 
 def _seal_output(config: Config) -> None:
@@ -178,6 +204,14 @@ def _seal_output(config: Config) -> None:
         from actors.storage.output_writer import seal_output
 
         seal_output(config, ENDED_S)
+
+
+def with_policy(config: Config) -> tuple[Config, ScalingPolicy | None]:
+    """Return the configuration as the cluster's processes receive it, and its scaling policy. Raises ConfigError."""
+    if not config.directory.is_absolute() and config.ray.address is not None:
+        config = msgspec.structs.replace(config, data_directory=str(config.directory.absolute()))
+    policy = None if config.autoscaler is None else load_policy(config.autoscaler)
+    return (config if policy is None else follow(config, policy)), policy
 
 
 def follow(config: Config, policy: ScalingPolicy) -> Config:
@@ -220,7 +254,7 @@ def prepare_environment() -> None:
     os.environ.setdefault("RAY_worker_niceness", "0")
 
 
-async def _init_ray(ray: Any, config: Config) -> None:
+async def init_ray(ray: Any, config: Config) -> None:
     """Start Ray, or connect to the configured cluster. Blocks the event loop, but signals interrupt it."""
     options: dict[str, Any] = {
         "namespace": f"kittiwake-{config.name}",
@@ -244,20 +278,26 @@ async def _init_ray(ray: Any, config: Config) -> None:
         token.chmod(0o600)  # some versions of Ray leave it readable by others
 
 
-async def _start(
+async def start_cluster(
     ray: Any,
     config: Config,
-    own: bool,
     actors: list[Any],
     fresh: bool,
     policy: ScalingPolicy | None,
-    users: UsersFile,
+    users: UsersFile | None,
     progress: StepProgress,
-) -> Broker:
+) -> tuple[Broker, RunFile]:
+    """Start the coordinator on a connected Ray, and wait until the cluster serves. Raises KittiwakeError.
+
+    Args:
+        actors: Receives the coordinator's actor as soon as it exists, so that the caller can end it after a failure.
+        users: None if the users are in the store.
+    """
     from actors.supervision.coordinator import CoordinatorActor
     from actors.supervision.processes import actor_options
     from actors.supervision.roles import RoleActor
 
+    own = config.ray.address is None
     secret = secrets.token_bytes(32)
     host = config.ray.lane_host or (LOOPBACK if own else None)
     first = []
@@ -282,25 +322,38 @@ async def _start(
         run = RunFile(
             config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
         )
-        admin = admin_of(run)
-        await users.begin(admin, patience_s)  # over a lane, because data sent through Ray is more exposed
+        admin = admin_of(run, config=config)
+        if users is not None:
+            await users.begin(admin, patience_s)  # over a lane, because data sent through Ray is more exposed
         seen: object = None
         async with asyncio.timeout(patience_s) as limit:
-            while (status := await coordinator.status.remote())["state"] != "serving":
+            while (status := await coordinator.status.remote())["state"] != "serving" or _awaits_users(status):
                 if failures := await coordinator.failures.remote():
                     raise KittiwakeError(f"a role did not start: {failures[0]}")
                 progress.step(_pending_step(status))
                 if seen != (seen := (status["loaded"], progress.what)):
                     limit.reschedule(asyncio.get_running_loop().time() + patience_s)
                 await asyncio.sleep(POLL_S)
+    except TimeoutError as error:
+        what = f"the cluster is not up, and nothing has changed for {config.ray.start_timeout_s} s"
+        raise KittiwakeError(f"{what} while {progress.what}") from error
     except ray.exceptions.RayTaskError as error:
         raise KittiwakeError(f"the coordinator did not start: {error.cause}") from error
     except (ray.exceptions.RayError, ValueError) as error:
         raise KittiwakeError(f"the coordinator did not start: {error}") from error
-    addresses = [parse_address(row["client_address"]) for row in status["members"] if row["client_address"]]
+    broker = broker_of(config, admin, status)
+    return broker, msgspec.structs.replace(run, endpoints=broker.endpoints)
+
+
+def _awaits_users(status: dict[str, Any]) -> bool:
+    return status["users"]["version"] is None
+
+
+def broker_of(config: Config, admin: Admin, status: dict[str, Any]) -> Broker:
+    """Return the handle of a serving cluster, with the addresses in its status document."""
+    addresses = map(parse_address, client_addresses(config, status))
     endpoints = [join_url([address], tls=config.client_port.tls is not None) for address in addresses]
-    write_run_file(config, msgspec.structs.replace(run, endpoints=endpoints))
-    return Broker(endpoints, admin, [row["mqtt_address"] for row in status["members"] if row["mqtt_address"]])
+    return Broker(endpoints, admin, member_addresses(status, "mqtt_address"))
 
 
 def _pending_step(status: dict[str, Any]) -> str:
@@ -319,7 +372,7 @@ async def _stop(ray: Any, actors: list[Any], *, patient: bool) -> None:
     """
     if not actors:
         return
-    coordinators = await asyncio.to_thread(_coordinators, ray, actors) if patient else []
+    coordinators = await asyncio.to_thread(_coordinators, actors) if patient else []
     ending = [_as_future(one.end.remote()) for one in coordinators]
     deadline = time.monotonic() + 3 * STOP_S
     waiting = set(ending)
@@ -340,12 +393,11 @@ async def _stop(ray: Any, actors: list[Any], *, patient: bool) -> None:
                 ray.kill(ray.get_actor(name))
 
 
-def _coordinators(ray: Any, actors: list[Any]) -> list[Any]:
+def _coordinators(actors: list[Any]) -> list[Any]:
     """Return the coordinator's actors, including the standby if it exists."""
-    found = list(actors)
     with contextlib.suppress(Exception):
-        found.append(ray.get_actor(NAMES[1]))
-    return found
+        return coordinator_actors() or actors
+    return actors
 
 
 def _ended(ending: asyncio.Future[Any]) -> bool:

@@ -216,18 +216,21 @@ class Admin:
         """
         return await self._request("autoscaler", {"action": action, **arguments})
 
-    async def users(self, document: bytes | None = None, *, failed: str | None = None) -> Document:
+    async def users(
+        self, document: bytes | None = None, *, failed: str | None = None, revision: int | None = None
+    ) -> Document:
         """Optionally install a new user list, and report which connection points have yet to apply the latest one.
 
         Args:
             document: The result of `cluster.users.document.encode`. Empty removes all users, and None changes nothing.
             failed: Why the users file cannot be loaded, or "" if it can. This sets a metric.
+            revision: The revision of `document` in the store. The coordinator ignores it if it has a later one.
 
         Returns:
             A dict with `version`, the number of `connection_points`, the names of those still `waiting` for the
                 version, and `failed`.
         """
-        arguments = {"document": document, "failed": failed}
+        arguments = {"document": document, "failed": failed, "revision": revision}
         return await self._request("users", {name: value for name, value in arguments.items() if value is not None})
 
     async def conditions(self) -> list[Document]:

@@ -1,11 +1,14 @@
-"""Sends admin requests to the coordinator of a cluster that runs on this machine.
+"""Sends admin requests to the coordinator of a cluster.
 
-The cluster's run file holds the coordinator's address. Each request opens its own connection.
+The cluster's run file holds the coordinator's last known address. On an external Ray cluster the coordinator can move
+to another machine, so the address is looked up again when the coordinator does not accept a connection there. Each
+request opens its own connection, with TLS if `lanes.tls` is set and the coordinator is on another machine.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import secrets
 from typing import Any
@@ -15,6 +18,8 @@ import msgspec
 from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from actors.startup.run_files import RunFile, is_process, read_run_file, remove_run_file, run_path, write_run_file
+from actors.startup.run_record import locate
+from actors.storage.database import StoreError
 from cluster.admin import Admin, Document, Question
 from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
 from cluster.errors import KittiwakeError
@@ -37,26 +42,57 @@ log = logging.getLogger("kittiwake")
 
 ANSWER_S = 5.0
 """Timeout for an admin request. The coordinator replies without waiting for other processes."""
+REACH_S = 1.0
+"""How long to try the last known address of a coordinator that can move, before looking up its current address."""
 
 
-def admin_of(run: RunFile, *, warns: bool = True) -> Admin:
+class _NotSent(ConnectionError):
+    """The connection failed before the request was sent, so repeating the request is safe."""
+
+
+def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) -> Admin:
     """Return an `Admin` client for the cluster that wrote this `run.json`. Its methods raise KittiwakeError.
 
     Args:
         warns: Log a warning when a scaling operation uses the `stop_swap` strategy, which interrupts service.
+        config: The cluster's configuration, which lets the client follow a coordinator that has moved.
     """
 
     async def ask(request: Question) -> Answer | Status:
+        nonlocal run
+        lookup_failure = ""
         try:
+            if config is not None and config.ray.address is not None:
+                with contextlib.suppress(_NotSent):
+                    return await asyncio.wait_for(_ask(run, request, REACH_S), ANSWER_S)
+                try:
+                    run = await asyncio.to_thread(_relocate, config, run)
+                except StoreError as error:
+                    lookup_failure = f"; it may have moved, but the store cannot be asked: {error}"
             return await asyncio.wait_for(_ask(run, request), ANSWER_S)
         except (TimeoutError, OSError) as error:
-            if not is_process(run):
+            if run.pid and not is_process(run):
                 gone = f"process {run.pid}, which ran it, has exited; `kittiwake up` resumes from its data"
                 raise KittiwakeError(f"cluster {run.name!r} does not run: {gone}") from error
             why = str(error) or f"no answer within {ANSWER_S:g} s"
+            if not run.pid:
+                advice = "; if no standby takes over, `kittiwake up` resumes from the store"
+                why = f"{run.host}:{run.port}: {why}{lookup_failure or advice}"
             raise KittiwakeError(f"the coordinator of {run.name!r} does not answer: {why}") from error
 
     return Admin(ask, _warn) if warns else Admin(ask)
+
+
+def _relocate(config: Config, run: RunFile) -> RunFile:
+    """Return the run file with the coordinator's current address. Blocking."""
+    from actors.storage.lease import ClusterEnded, find_coordinator
+
+    if not run.pid:
+        return locate(config)
+    with contextlib.suppress(ClusterEnded):
+        if (found := find_coordinator(config, bytes.fromhex(run.secret))) is not None:
+            return msgspec.structs.replace(run, host=found.host, port=found.port)
+    return run
 
 
 def _warn(operation: Document) -> None:
@@ -69,7 +105,21 @@ def open_admin(config: Config) -> Admin:
 
     The client logs no warnings, because commands print their own. Raises KittiwakeError if the cluster is not running.
     """
-    return admin_of(read_run_file(config), warns=False)
+    return admin_of(_run_of(config), warns=False, config=config)
+
+
+def _run_of(config: Config) -> RunFile:
+    if not config.is_detached:
+        return read_run_file(config)
+    with contextlib.suppress(KittiwakeError):
+        cached = read_run_file(config)
+        if is_process(cached):  # it was started before the configuration had a store
+            return cached
+        if not cached.pid and cached.name == config.name:
+            settings = msgspec.to_builtins(config)
+            if (cached.settings or {}).get("store") == settings["store"]:
+                return msgspec.structs.replace(cached, settings=settings)
+    return locate(config)
 
 
 async def read_status(config: Config) -> dict[str, Any]:
@@ -77,18 +127,21 @@ async def read_status(config: Config) -> dict[str, Any]:
     return await open_admin(config).status()
 
 
-async def _ask(run: RunFile, request: Question) -> Answer | Status:
+async def _ask(run: RunFile, request: Question, reach_s: float | None = None) -> Answer | Status:
+    """Send one request. Raises _NotSent if the handshake fails, or takes longer than `reach_s`."""
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Answer | Status] = loop.create_future()
     # The caller may time out before the error arrives. Retrieve the exception so that asyncio does not warn.
     answer.add_done_callback(lambda done: done.cancelled() or done.exception())
     lane = Lane()
+    sent: asyncio.Future[None] = loop.create_future()
 
     def up(protocol: LaneProtocol, other: Identity, received: int) -> None:
         del other
         lane.connect(received)
         lane.send(encode_message(request))
         protocol.write(lane.poll())
+        sent.set_result(None)
 
     def frames(protocol: LaneProtocol, bodies: list[bytes]) -> None:
         del protocol
@@ -106,20 +159,20 @@ async def _ask(run: RunFile, request: Question) -> Answer | Status:
 
     own = Identity(OPERATOR, secrets.randbelow(1 << 31), 1)
     settings = msgspec.convert((run.settings or {}).get("lanes", {}), LaneSettings)
-    transport = await LaneSockets(settings).connect(
-        lambda: LaneProtocol(
-            own,
-            bytes.fromhex(run.secret),
-            target=Identity(*COORDINATOR_PEER, 0),
-            received=lambda _: 0,
-            up=up,
-            frames=frames,
-            down=down,
-        ),
-        run.host,
-        run.port,
-    )
-    try:
+
+    def make_protocol() -> LaneProtocol:
+        secret, target = bytes.fromhex(run.secret), Identity(*COORDINATOR_PEER, 0)
+        return LaneProtocol(own, secret, target=target, received=lambda _: 0, up=up, frames=frames, down=down)
+
+    with contextlib.ExitStack() as cleanup:
+        try:
+            async with asyncio.timeout(reach_s):
+                cleanup.callback((await LaneSockets(settings).connect(make_protocol, run.host, run.port)).abort)
+                either: list[asyncio.Future[Any]] = [sent, answer]
+                await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+            if not sent.done():
+                return await answer  # raises the reason why the handshake failed
+        except OSError as error:
+            if not sent.done():
+                raise _NotSent(str(error)) from error
         return await answer
-    finally:
-        transport.abort()

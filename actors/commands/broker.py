@@ -9,7 +9,7 @@ import re
 import time
 from collections import Counter
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from msgspec.structs import replace
@@ -19,17 +19,27 @@ from actors.commands.failures import Interrupted
 from actors.commands.operations import duration, grid_words, has_copies
 from actors.commands.options import config_option, plural
 from actors.commands.running import SignalHandlers, run
-from actors.commands.status import lost_members, mqtt_line
+from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lines
+from actors.monitoring.machine_loss import loss_risks
 from actors.startup.run_files import running
+from actors.startup.run_record import NotRunning
+from actors.storage.stored_users import users_reader
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config
 from cluster.errors import KittiwakeError
 from cluster.loopback import is_loopback
 from cluster.messages import MATCHER
 
+if TYPE_CHECKING:
+    from actors.launch import Broker
+
 WATCH_S = 1.0
 SILENCE_S = 30.0
 """How long the coordinator may be unreachable, for example during a restart, before `up` stops the cluster."""
+MOVING_S = 180.0
+"""The same limit on an external Ray cluster, where Ray must first detect that the coordinator's machine is dead."""
+SETTLING_S = 30.0
+"""How long `up` waits for a new cluster's standby coordinator and web page before it reports their absence."""
 
 NAME_CHARACTERS = 63
 CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
@@ -64,11 +74,19 @@ RAY_IS_GONE = (
     help="Discard the state of an earlier cluster in the data directory, including durable sessions and valid "
     "publications. Matched output, dead letters and recorded signals are kept.",
 )
-def up(config_path: str | None, port: int | None, directory: str | None, fresh: bool) -> None:
+@click.option(
+    "--detach",
+    is_flag=True,
+    help="Exit as soon as the cluster serves, and leave it running. Requires store.url and ray.address.",
+)
+def up(config_path: str | None, port: int | None, directory: str | None, fresh: bool, detach: bool) -> None:
     """Start a cluster and run it until SIGINT (Ctrl-C) or SIGTERM. A second signal skips the clean shutdown.
 
     If the data directory holds an earlier cluster, it resumes with its last layer sizes, unless the configured sizes
     have changed since. KITTIWAKE_CONFIG is the default for --config.
+
+    With store.url and ray.address, the cluster outlives this command, and only `kittiwake stop` ends it. If it is
+    running already, this command attaches to it.
 
     When clients can connect, the URL of each connection point is printed to stdout. The web page's addresses, slow
     startup steps, lost processes and recoveries are reported on stderr.
@@ -86,9 +104,16 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
             f"from the folder of {path}: you can move the data there"
         )
     try:
-        run(lambda signals: _up(config, signals, fresh, path))
+        if config.is_detached:
+            run(lambda signals: _up_detached(config, signals, fresh, detach))
+        elif detach:
+            raise click.UsageError("--detach requires store.url and ray.address in the configuration")
+        else:
+            run(lambda signals: _up(config, signals, fresh, path))
     except Interrupted:
-        _report("down")
+        if detach:
+            raise
+        _report("no longer attached; a running cluster serves until `kittiwake stop`" if config.is_detached else "down")
 
 
 def _placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
@@ -120,7 +145,7 @@ def access_warnings(config: Config) -> list[str]:
     host = next(iter(public.values()), config.client_port).host
     here = not public
     lines = []
-    if not config.users_file.exists():
+    if not users_reader(config).exists:
         everybody = (
             "all users of this machine" if here else f"everybody who reaches {host.replace('*', 'this machine')}"
         )
@@ -141,7 +166,7 @@ def access_warnings(config: Config) -> list[str]:
 def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
     others = len(running()) > 1
     url = f" --url {endpoints[0]}" if others else ""
-    url += " --user NAME" if config.users_file.exists() else ""
+    url += " --user NAME" if users_reader(config).exists else ""
     url += " --ca ca.pem" if config.client_port.tls is not None else ""
     column = len(f"kittiwake replay demo{url}")
     lines = [
@@ -163,37 +188,93 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
     check_page(config)
     async with launch(config, fresh=fresh, say=_report) as broker, web_child(config, _report) as page:
         signals.arm()
-        for endpoint in broker.endpoints:
-            click.echo(endpoint)
-        addresses = [address for endpoint in broker.endpoints for address in parse_url(endpoint)]
-        url = join_url(addresses, tls=config.client_port.tls is not None)
-        click.echo(
-            f"ready on {url} after {time.monotonic() - begun_s:.0f} s, data in {_short(config.directory)}; "
-            "Ctrl-C ends it",
-            err=True,
-        )
+        _ready(config, broker, begun_s, f"data in {_short(config.directory)}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
-        page_lines = [] if page is None else address_lines(config, page.url)
-        for line in (*mqtt_line(broker.mqtt_addresses, config), *page_lines, *access_warnings(config), hints):
+        addresses = [] if page is None else address_lines(config, page.url)
+        risks = [] if config.ray.address is None else loss_lines(config, await broker.status())
+        for line in (*mqtt_line(broker.mqtt_addresses, config), *addresses, *access_warnings(config), *risks, hints):
             click.echo(line, err=True)
-        incidents = Incidents()
-        heard_s = time.monotonic()
-        while True:
-            await asyncio.sleep(WATCH_S)
-            try:
-                lines = incidents.news(await broker.status())
-                heard_s = time.monotonic()
-            except KittiwakeError as error:
-                lines = incidents.once([str(error)])  # Ray restarts the coordinator; data keeps flowing
-                if time.monotonic() - heard_s > SILENCE_S:
-                    raise KittiwakeError(
-                        f"the coordinator has not answered for {SILENCE_S:g} s: {error}; "
-                        f"`kittiwake up` resumes from {config.directory}"
-                    ) from error
-            if not await broker.ray_answers():
-                lines += incidents.once([RAY_IS_GONE.format(directory=config.directory)])
-            for line in lines:
-                _report(line)
+        await _watch(config, broker)
+
+
+async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, detach: bool) -> None:
+    from actors.detached import start_or_attach
+    from actors.web.addresses import address_lines
+    from actors.web.listening import check_files
+
+    begun_s = time.monotonic()
+    if config.web.enabled:
+        check_files(config)
+    broker = await start_or_attach(config, fresh=fresh, say=_report)
+    signals.arm()
+    _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
+    status = await _settled_status(config, broker)
+    url = status["environment"].get("web", {}).get("url")
+    addresses = [] if url is None else address_lines(config, url, keep_key=True)
+    for line in (
+        *mqtt_line(broker.mqtt_addresses, config),
+        *page_lines(status),
+        *addresses,
+        *access_warnings(config),
+        *loss_lines(config, status),
+    ):
+        click.echo(line, err=True)
+    if not detach:
+        try:
+            await _watch(config, broker)
+        except NotRunning:
+            _report("down")
+
+
+async def _settled_status(config: Config, broker: Broker) -> dict[str, Any]:
+    """Return the status once the parts that start after the broker processes have started, or after SETTLING_S."""
+    deadline = time.monotonic() + SETTLING_S
+    while True:
+        status = await broker.status()
+        risks, environment = loss_risks(config, status), status["environment"]
+        has_machine_for_standby = sum(cpus > 0 for cpus in environment.get("ray", {}).get("cpus", {}).values()) > 1
+        is_starting = (
+            not {"store_unknown", "ray_unknown"}.isdisjoint(risks)
+            or ("no_standby" in risks and has_machine_for_standby)
+            or (config.web.enabled and "web" not in environment)
+        )
+        if not is_starting or time.monotonic() > deadline:
+            return status
+        await asyncio.sleep(WATCH_S)
+
+
+def _ready(config: Config, broker: Broker, begun_s: float, rest: str) -> None:
+    for endpoint in broker.endpoints:
+        click.echo(endpoint)
+    addresses = [address for endpoint in broker.endpoints for address in parse_url(endpoint)]
+    url = join_url(addresses, tls=config.client_port.tls is not None)
+    click.echo(f"ready on {url} after {time.monotonic() - begun_s:.0f} s, {rest}", err=True)
+
+
+async def _watch(config: Config, broker: Broker) -> None:
+    """Report failures and recoveries until cancelled. Raises KittiwakeError if the coordinator stays unreachable."""
+    incidents = Incidents()
+    silence_s = SILENCE_S if config.ray.address is None else MOVING_S
+    state = "the store" if config.store.url is not None else config.directory
+    heard_s = time.monotonic()
+    while True:
+        await asyncio.sleep(WATCH_S)
+        try:
+            lines = incidents.news(await broker.status())
+            heard_s = time.monotonic()
+        except NotRunning:
+            raise
+        except KittiwakeError as error:
+            lines = incidents.once([str(error)])  # Ray restarts the coordinator; data keeps flowing
+            if time.monotonic() - heard_s > silence_s:
+                raise KittiwakeError(
+                    f"the coordinator has not answered for {silence_s:g} s: {error}; "
+                    f"`kittiwake up` resumes from {state}"
+                ) from error
+        if not config.is_detached and not await broker.ray_answers():
+            lines += incidents.once([RAY_IS_GONE.format(directory=state)])
+        for line in lines:
+            _report(line)
 
 
 def _short(folder: Path) -> str:

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import click
 
+from actors.startup.addresses import client_addresses
 from actors.startup.run_files import Running, running, running_at
-from cluster.client.address import DEFAULT_URL, has_tls, join_url, parse_url
+from cluster.client.address import DEFAULT_URL, has_tls, join_url, parse_address, parse_url
 from cluster.config import Config, load_config
 from cluster.errors import ConfigError, KittiwakeError
 
@@ -61,6 +62,8 @@ def chosen_url() -> str:
     given = given_config(None)
     if given is not None:
         config = named_config(given)
+        if config.is_detached:
+            return _detached_url(config)
         one = running_in(config.directory, running())
         return _configured_url(config) if one is None else _url_of(one)
     found = running()
@@ -68,7 +71,7 @@ def chosen_url() -> str:
     if one is None:
         return DEFAULT_URL
     _name_others(one, [f"--url {_url_of(other)}" for other in found if other is not one])
-    url = _url_of(one)
+    url = _detached_url(one.config) if one.config.is_detached else _url_of(one)
     if not _default_address(one):
         _report(f"cluster {one.run.name!r} at {url}")
     return url
@@ -183,6 +186,23 @@ def _url_of(one: Running) -> str:
     return join_url(_addresses_of(one), tls=has_tls(one.run.endpoints[0]))
 
 
+def _detached_url(config: Config) -> str:
+    """Return the advertised URL, or else the current addresses of the connection points, which can move."""
+    import asyncio
+
+    from actors.commands.admin_client import read_status
+
+    if config.client_port.advertise is not None:
+        return _configured_url(config)
+    status = asyncio.run(read_status(config))
+    addresses = [_from_here(*parse_address(address)) for address in client_addresses(config, status)]
+    if not addresses:
+        raise KittiwakeError(f"cluster {config.name!r} has no connection point that accepts clients")
+    return join_url(addresses, tls=config.client_port.tls is not None)
+
+
 def _configured_url(config: Config) -> str:
     port = config.client_port
+    if port.advertise is not None:
+        return join_url([parse_address(port.advertise)], tls=port.tls is not None)
     return join_url([_from_here(port.host, port.port)], tls=port.tls is not None) if port.port else DEFAULT_URL

@@ -17,6 +17,8 @@ from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
+from actors.monitoring.machine_loss import loss_risks
+from actors.startup.addresses import client_addresses, member_addresses
 from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.folding.skips import REASONS
@@ -33,6 +35,8 @@ ADDRESSES = 4
 def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: bool) -> None:
     """Show the state of the cluster on this machine: one snapshot of `kittiwake top`.
 
+    With ray.address, the status also lists the machines, and says whether any one of them may be lost now.
+
     Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, or if a process is lost or
     waiting for disk space or for the store.
 
@@ -43,7 +47,8 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     config = chosen_config(config_path)
     if as_json:
         document = run(lambda _: _read(config))
-        click.echo(json.dumps(document, indent=2))
+        risks = loss_risks(config, document)
+        click.echo(json.dumps(document | {"machine_loss": {"is_safe": not risks, "risks": risks}}, indent=2))
     else:
         view = run(lambda _: _snapshot(config))
         document = dict(view.status)
@@ -67,8 +72,7 @@ async def _snapshot(config: Config) -> TopView:
 
 
 def overview(view: TopView, config: Config, width: int, *, color: bool = False) -> str:
-    addresses = [str(one["client_address"]) for one in view.status.get("members", []) if one.get("client_address")]
-    mqtt = [str(one["mqtt_address"]) for one in view.status.get("members", []) if one.get("mqtt_address")]
+    addresses, mqtt = client_addresses(config, view.status), member_addresses(view.status, "mqtt_address")
     failed = view.status.get("users", {}).get("failed")
     scheme = SCHEME if config.client_port.tls is None else TLS_SCHEME
     directory = str(config.directory)
@@ -82,12 +86,43 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             f"clients connect to {scheme}{_first(addresses)}",
             *mqtt_line(mqtt, config),
             *rules_line(view.status),
-            f"data in {directory}",
+            f"data in {directory if config.store.url is None else 'the store'}",
+            *page_lines(view.status),
+            *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
             *waiting_lines(view.status),
             *retained_line(view.status),
             *([f"the users are unchanged: {failed}"] if failed else []),
         ]
     )
+
+
+def machine_lines(document: Mapping[str, Any]) -> list[str]:
+    """Return a table of the machines and their processes, between empty lines."""
+    standby = document.get("coordinator", {}).get("standby_host")
+    rows: list[tuple[str, ...]] = [("MACHINE", "STATE", "SPARES", "PROCESSES")]
+    for one in document.get("machines", []):
+        coordinators = ["coordinator"] * one["coordinator"] + ["standby coordinator"] * (one["address"] == standby)
+        processes = ", ".join([*coordinators, *one["slices"]]).replace("_", " ")
+        rows.append((one["address"], one["state"], f"{one['spares']} of {one['spares_wanted']}", processes or "-"))
+    return ["", table(rows), ""] if len(rows) > 1 else []
+
+
+def loss_lines(config: Config, document: Mapping[str, Any]) -> list[str]:
+    """Return the lines that say whether any one machine may be lost now, or why not."""
+    risks = loss_risks(config, document)
+    if not risks:
+        return ["any one machine may be lost now"]
+    return ["NOT SAFE against the loss of a machine:", *(f"  {risk}" for risk in risks.values())]
+
+
+def page_lines(document: Mapping[str, Any]) -> list[str]:
+    """Return the line that says where a detached cluster serves its web page, or why it does not."""
+    page = document.get("environment", {}).get("web")
+    if page is None:
+        return []
+    if "error" in page:
+        return [f"THE WEB PAGE IS DOWN: {page['error']}"]
+    return [f"the web page is at {page['url']} on the coordinator's machine, {page['machine']}"]
 
 
 def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:

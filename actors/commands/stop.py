@@ -33,6 +33,8 @@ def stop(name: str | None, config_path: str | None) -> None:
     This has the same effect as Ctrl-C in `kittiwake up`: durable data is flushed to disk first. Ctrl-C here only stops
     waiting. A cluster run by systemd stays stopped until the service is started again.
 
+    A cluster with store.url and ray.address can be stopped from any machine that has its configuration.
+
     Exit code 1 if no cluster is running, or if several are running and none is named.
 
     \b
@@ -41,7 +43,12 @@ def stop(name: str | None, config_path: str | None) -> None:
     """
     if name is not None and config_path is not None:
         raise click.UsageError("NAME and --config both select a cluster: give only one")
-    one = _running(name or given_config(config_path))
+    given = name or given_config(config_path)
+    config = _running(None).config if given is None else named_config(given)
+    if config.is_detached and not _has_launcher(config):
+        _stop_detached(config)
+        return
+    one = _running(given)
     members = run(lambda _: _processes(one.config))
     service = service_of(one.run.pid)
     _signal(one)
@@ -58,6 +65,28 @@ def stop(name: str | None, config_path: str | None) -> None:
     click.echo(
         f"kittiwake: cluster {one.run.name!r}{counted} ended after {seconds:.1f} s; the next start resumes from "
         f"{one.config.directory}",
+        err=True,
+    )
+
+
+def _has_launcher(config: Config) -> bool:
+    """Return whether a process on this machine has launched the cluster, and will stop it when it gets a signal."""
+    one = running_in(config.directory, running())
+    return one is not None and is_process(one.run)
+
+
+def _stop_detached(config: Config) -> None:
+    from actors.detached import stop_detached
+
+    began_s = time.monotonic()
+    try:
+        run(lambda _: stop_detached(config, lambda line: click.echo(f"kittiwake: {line}", err=True)))
+    except Interrupted:
+        click.echo(f"kittiwake: cluster {config.name!r} may still be stopping", err=True)
+        raise
+    took_s = time.monotonic() - began_s
+    click.echo(
+        f"kittiwake: cluster {config.name!r} ended after {took_s:.1f} s; the next start resumes from the store",
         err=True,
     )
 

@@ -18,11 +18,20 @@ from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
-from actors.commands.user_change import Edit, change, open_connections, read_text, users_of
+from actors.commands.user_change import (
+    Edit,
+    adopt_users_file,
+    change,
+    open_connections,
+    or_template,
+    parse_users,
+    users_of,
+)
 from actors.commands.user_check import verdicts
+from actors.commands.user_export import apply, export
 from actors.commands.user_list import show_users
 from actors.startup.run_files import running
-from actors.storage.users_file import UsersReader
+from actors.storage.stored_users import users_reader
 from cluster.config import Config
 from cluster.users.document import User, UsersDocument
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
@@ -59,6 +68,8 @@ weak_option = click.option(
 def user(ctx: click.Context) -> None:
     """Manage the users of a cluster. Roles are defined in users.yaml, whose path `kittiwake user list` prints.
 
+    With `store.url`, the users are in the store: edit roles with `kittiwake user export` and `kittiwake user apply`.
+
     Changes take effect immediately, even for connected clients. A cluster without users allows every client to do
     everything. Once it has a user, every client must log in.
 
@@ -68,6 +79,10 @@ def user(ctx: click.Context) -> None:
     """
     gc.disable()  # parses a file of 10,000 users four times as fast, and the command is short-lived
     ctx.call_on_close(gc.enable)
+
+
+user.add_command(export)
+user.add_command(apply)
 
 
 @user.command(short_help="Add a user, and print the secret.")
@@ -113,8 +128,9 @@ def add(
     if anonymous and (asks or certificate is not None):
         raise click.UsageError("an --anonymous user has neither --password nor --certificate")
     config = _config(config_path)
-    path = config.users_file
-    is_new = read_text(path) == NEW_FILE
+    reader = users_reader(config)
+    path, before = reader.name, or_template(reader.text())
+    is_new = before == NEW_FILE
 
     def check(text: str, source: str) -> None:
         roles, users = names_in(text, source)
@@ -127,7 +143,7 @@ def add(
             there = ", ".join(roles) or "none; this is one: operator: {publish: all, receive: all}"
             raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {there}")
 
-    check(read_text(path), str(path))
+    check(before, path)
     if not yes:
         _confirm(run(lambda _: open_connections(config)))
     stored, shown = (None, None) if certificate is not None or anonymous else _new_secret(asks, weak)
@@ -144,8 +160,8 @@ def add(
         return with_user(text, name, added, source)
 
     if is_new:
-        click.echo(f"{path} is new, with the roles {', '.join(names_in(NEW_FILE, str(path))[0])}", err=True)
-    _change(config, edit, shown)
+        click.echo(f"{path} is new, with the roles {', '.join(names_in(NEW_FILE, path)[0])}", err=True)
+    _change(config, edit, shown, name)
 
 
 @user.command("list", short_help="Show the users.")
@@ -180,7 +196,7 @@ def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | 
     kittiwake user rotate pza-espana --keep 24h
     """
     config = _config(config_path)
-    _user_in(users_of(config.users_file), name)
+    _user_in(users_of(config), name)
     stored, shown = _new_secret(asks, weak)
     now_ms = time.time_ns() // 1_000_000
 
@@ -193,7 +209,7 @@ def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | 
                 kept.append(str(former._replace(until_ms=until_ms)))
         return replace(one, secrets=(str(stored), *kept))
 
-    _change(config, _edit_of(config, name, rotated), shown)
+    _change(config, _edit_of(name, rotated), shown, name)
 
 
 @user.command(short_help="Disable a user.")
@@ -202,7 +218,7 @@ def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | 
 def disable(name: str, config_path: str | None) -> None:
     """Disable a user and close its connections. Its durable sessions keep queueing notifications."""
     config = _config(config_path)
-    _change(config, _edit_of(config, name, lambda one, _: replace(one, disabled=True)))
+    _change(config, _edit_of(name, lambda one, _: replace(one, disabled=True)))
 
 
 @user.command(short_help="Enable a disabled user.")
@@ -211,7 +227,7 @@ def disable(name: str, config_path: str | None) -> None:
 def enable(name: str, config_path: str | None) -> None:
     """Enable a disabled user. Its existing secrets work again."""
     config = _config(config_path)
-    _change(config, _edit_of(config, name, lambda one, _: replace(one, disabled=False)))
+    _change(config, _edit_of(name, lambda one, _: replace(one, disabled=False)))
 
 
 @user.command(short_help="Remove a user.")
@@ -222,7 +238,7 @@ def remove(name: str, config_path: str | None) -> None:
     config = _config(config_path)
 
     def edit(text: str, source: str) -> str:
-        document = UsersReader(config.users_file).read(text)
+        document = parse_users(text, source)
         _user_in(document, name)
         if len(document.users) == 1 and not document.has_guests:
             raise CommandFailure(
@@ -248,10 +264,10 @@ def role(name: str, role: str, config_path: str | None) -> None:
 
     def changed(one: User, roles: Collection[str]) -> User:
         if role not in roles:
-            raise CommandFailure(f"there is no role {role!r}. {config.users_file} has {', '.join(roles)}")
+            raise CommandFailure(f"there is no role {role!r}. {users_reader(config).name} has {', '.join(roles)}")
         return replace(one, role=role)
 
-    _change(config, _edit_of(config, name, changed))
+    _change(config, _edit_of(name, changed))
 
 
 @user.command(short_help="Check a user's permissions.")
@@ -279,7 +295,7 @@ def check(
     kittiwake user check maria --filter 'no2 > 40'
     """
     config = _config(config_path)
-    document = users_of(config.users_file)
+    document = users_of(config)
     found = verdicts(document, name, _user_in(document, name), publish, receive, filter, config, client_id)
     for verdict in found:
         click.echo(verdict.text)
@@ -290,7 +306,10 @@ def _config(path: str | None) -> Config:
     """Return the effective configuration. For a running cluster, this is the one that it was started with."""
     config = chosen_config(path, guarded=False)
     one = running_in(config.directory, running())
-    return config if one is None else one.config
+    if one is not None and not config.is_detached:
+        config = one.config
+    adopt_users_file(config)
+    return config
 
 
 def _user_in(document: UsersDocument, name: str) -> User:
@@ -301,18 +320,18 @@ def _user_in(document: UsersDocument, name: str) -> User:
     return document.users[name]
 
 
-def _edit_of(config: Config, name: str, changed: Callable[[User, Collection[str]], User]) -> Edit:
+def _edit_of(name: str, changed: Callable[[User, Collection[str]], User]) -> Edit:
     """Return a function that rewrites the users file's text, applying `changed` to the named user."""
 
     def edit(text: str, source: str) -> str:
-        document = UsersReader(config.users_file).read(text)
+        document = parse_users(text, source)
         return with_user(text, name, changed(_user_in(document, name), document.roles), source)
 
     return edit
 
 
-def _change(config: Config, edit: Edit, secret: str | None = None) -> None:
-    run(lambda _: change(config, edit, secret))
+def _change(config: Config, edit: Edit, secret: str | None = None, name: str | None = None) -> None:
+    run(lambda _: change(config, edit, secret, name))
 
 
 def _confirm(connections: int) -> None:

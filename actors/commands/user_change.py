@@ -1,4 +1,4 @@
-"""Edits the users file and applies the change to the running cluster."""
+"""Edits the users, in their file or in the store, and applies the change to the running cluster."""
 
 from __future__ import annotations
 
@@ -9,18 +9,30 @@ from pathlib import Path
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
-from actors.commands.admin_client import admin_of
+from actors.commands.admin_client import admin_of, open_admin
 from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.commands.options import plural
 from actors.startup.run_files import running
+from actors.startup.run_record import read_record
+from actors.storage.shared_store import open_store
+from actors.storage.stored_users import (
+    SOURCE,
+    WEB_SECRET,
+    StoredUsers,
+    adopt_local_users,
+    change_users,
+    users_reader,
+)
 from actors.storage.users_file import UsersReader, locked, write_users
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.users.document import UsersDocument, encode
+from cluster.users.document import UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE
+from cluster.users.named_files import NamedFiles
 from cluster.users.permission import role_warnings
 
 IN_FORCE_S = 30.0
@@ -31,50 +43,99 @@ Edit = Callable[[str, str], str]
 """A function from the users file's text and name to its new text. Raises KittiwakeError to cancel the change."""
 
 
-def users_of(path: Path) -> UsersDocument:
-    """Read the users file and print its warnings. Raises KittiwakeError if it does not exist."""
-    if not path.exists():
-        raise KittiwakeError(f"there are no users; `kittiwake user add NAME --role ROLE` makes {path}")
-    reader = UsersReader(path)
+def users_of(config: Config) -> UsersDocument:
+    """Read the cluster's users and print their warnings. Raises KittiwakeError if there are none."""
+    reader = users_reader(config)
+    if not reader.exists:
+        raise KittiwakeError(f"there are no users; `kittiwake user add NAME --role ROLE` makes {reader.name}")
     document = reader.read()
-    _warn(reader, document)
+    _warn(reader.damage, document)
     return document
 
 
-def _warn(reader: UsersReader, document: UsersDocument) -> None:
-    for warning in (*reader.damage, *role_warnings(document.roles)):
+def parse_users(text: str, source: str) -> UsersDocument:
+    """Parse the text of a users file without reading the files that it refers to. Raises ConfigError."""
+    return users_from(text.encode(), source, Path(), NamedFiles(is_strict=False, reads_files=False))
+
+
+def _warn(damage: list[str], document: UsersDocument) -> None:
+    for warning in (*damage, *role_warnings(document.roles)):
         click.echo(f"warning: {warning}", err=True)
 
 
-def read_text(path: Path) -> str:
-    """Return the text of the users file, or the template for a new file if it is missing or empty."""
-    text = path.read_text(encoding="utf-8-sig") if path.exists() else ""
+def or_template(text: str) -> str:
+    """Return the text of a users file, or the template for a new file if the text is empty."""
     return text if text.strip() else NEW_FILE
 
 
-async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
-    """Edit the users file, send it to the cluster if it is running, and report where the change took effect.
+def adopt_users_file(config: Config) -> None:
+    """With a store, copy this machine's users file to the store if that has no users, or warn if they differ."""
+    if config.store.url is not None:
+        with open_store(config) as store:
+            adopt_local_users(store, config, lambda line: click.echo(f"kittiwake: {line}", err=True))
+
+
+async def change(config: Config, edit: Edit, secret: str | None = None, user: str | None = None) -> None:
+    """Edit the users, send them to the cluster if it is running, and report where the change took effect.
 
     Args:
         secret: A new secret to print once its hash is saved.
+        user: The user that `secret` belongs to.
 
     Raises:
-        KittiwakeError: The file was not changed.
-        CommandFailure: The file was changed, but not every connection point has applied it.
+        KittiwakeError: The users were not changed.
+        CommandFailure: The users were changed, but not every connection point has applied the change.
     """
+    if config.store.url is None:
+        await _change_file(config, edit, secret)
+        return
+
+    def edited(stored: StoredUsers) -> StoredUsers:
+        return replace(stored, text=edit(or_template(stored.text), SOURCE))
+
+    await change_stored(config, edited, secret, user)
+
+
+async def change_stored(
+    config: Config, edit: Callable[[StoredUsers], StoredUsers], secret: str | None = None, user: str | None = None
+) -> None:
+    """Like `change`, for a cluster with a store."""
+
+    def validated(before: StoredUsers) -> StoredUsers:
+        after = edit(before)
+        after.parse()
+        return after
+
+    admin = admin_for(config)
+    with open_store(config) as store:
+        stored = change_users(store, validated)
+        _show(secret)
+        if secret is not None and user == config.web.user:
+            store.documents.put(WEB_SECRET, secret.encode())
+    document, damage = stored.parse()
+    _warn(damage, document)
+    if admin is None:
+        click.echo("written to the store; it takes effect when the cluster starts", err=True)
+        return
+    try:
+        state = await admin.users(encode(document), failed="\n".join(damage), revision=stored.revision)
+    except KittiwakeError as error:
+        raise CommandFailure(f"not in force yet: {error}; the next coordinator reads it from the store") from error
+    await _in_force(admin, state)
+
+
+async def _change_file(config: Config, edit: Edit, secret: str | None) -> None:
     path = config.users_file
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     admin = admin_for(config)
     async with locked(path):
-        after = edit(read_text(path), str(path))
         reader = UsersReader(path)
+        after = edit(or_template(reader.text()), str(path))
         document = await asyncio.to_thread(reader.read, after)
         write_users(path, after)
         reader.save()
-        _warn(reader, document)
-        if secret is not None:
-            click.echo("the secret, which is not shown again:", err=True)
-            click.echo(secret)
+        _warn(reader.damage, document)
+        _show(secret)
         if admin is None:
             click.echo(f"written to {path}; it takes effect when the cluster starts", err=True)
             return
@@ -84,6 +145,12 @@ async def change(config: Config, edit: Edit, secret: str | None = None) -> None:
             later = "`kittiwake up` will apply it as soon as it can"
             raise CommandFailure(f"not in force yet: {error}; {later}") from error
     await _in_force(admin, state)
+
+
+def _show(secret: str | None) -> None:
+    if secret is not None:
+        click.echo("the secret, which is not shown again:", err=True)
+        click.echo(secret)
 
 
 async def _in_force(admin: Admin, state: dict[str, Any]) -> None:
@@ -106,8 +173,12 @@ async def _in_force(admin: Admin, state: dict[str, Any]) -> None:
 
 def admin_for(config: Config) -> Admin | None:
     """Return an admin client for the cluster, or None if it is not running."""
+    if config.is_detached:
+        with open_store(config) as store:
+            record = read_record(store)
+        return None if record is None else open_admin(config)
     one = running_in(config.directory, running())
-    return None if one is None else admin_of(one.run)
+    return None if one is None else admin_of(one.run, config=one.config)
 
 
 async def open_connections(config: Config) -> int:

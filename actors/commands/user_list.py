@@ -11,6 +11,7 @@ import msgspec
 from actors.commands.operations import table
 from actors.commands.running import run
 from actors.commands.user_change import admin_for, users_of
+from actors.storage.stored_users import users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import User
@@ -24,7 +25,7 @@ USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "FILTER BYTES", "PUBLISHES/S", 
 
 def show_users(config: Config, *, as_json: bool) -> None:
     """Print a row for each user in the users file, and for each token or directory user with a session."""
-    users = users_of(config.users_file).users
+    users = users_of(config).users
     usage = run(lambda _: _measured(config))
     rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
     documents = []
@@ -37,7 +38,7 @@ def show_users(config: Config, *, as_json: bool) -> None:
             rows[-1] += _cells(used)
             documents[-1] |= msgspec.to_builtins(used, order="deterministic")
     if not as_json:
-        click.echo(f"{config.users_file}:", err=True)
+        click.echo(f"{users_reader(config).name}:", err=True)
     click.echo(json.dumps(documents, indent=2) if as_json else table(rows))
 
 

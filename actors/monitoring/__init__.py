@@ -1,1 +1,1 @@
-"""Prometheus endpoints and their service discovery."""
+"""Prometheus endpoints, their service discovery, and the check whether a machine may be lost."""

@@ -6,6 +6,9 @@ interrupting   lets signals interrupt a blocking call
 ray_output     filters Ray's console output
 progress       reports slow steps
 run_files      the registry of the clusters that run on this machine
+addresses      the addresses at which clients reach a running cluster
+run_record     finds a detached cluster through the store
+ray_facts      queries the nodes of a Ray cluster, and ends its actors
 process_table  reads processes and listening sockets from /proc
 services       detects and stops systemd services
 """

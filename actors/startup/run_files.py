@@ -3,6 +3,8 @@
 Each cluster writes `run.json` to its data directory, with the coordinator's address, the active configuration and the
 cluster's secret (hence mode 0600). A symbolic link in a per-user folder lets commands find the cluster without knowing
 its configuration. Dangling links are removed when the folder is scanned.
+
+For a detached cluster, `run.json` is only this machine's cache of the record in the store (`run_record.py`).
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ class RunFile(msgspec.Struct):
 
     name: str
     pid: int
-    """The pid of the process that launched the cluster, such as `kittiwake up`."""
+    """The pid of the process that launched the cluster, such as `kittiwake up`. 0 for a detached cluster."""
     host: str
     port: int
     secret: str
@@ -46,6 +48,12 @@ class RunFile(msgspec.Struct):
 
     Sending it another signal would then skip the clean shutdown.
     """
+    policy: dict[str, Any] | None = None
+    """The scaling policy of a detached cluster."""
+
+    def __repr__(self) -> str:
+        """Omit the secret, and the settings, in which `store.url` may contain a password."""
+        return f"RunFile(name={self.name!r}, pid={self.pid}, host={self.host!r}, port={self.port})"
 
 
 class Running(NamedTuple):
@@ -55,7 +63,7 @@ class Running(NamedTuple):
     config: Config
 
     def __str__(self) -> str:
-        return f"{self.run.name!r} ({', '.join(self.run.endpoints)}; data in {self.config.directory})"
+        return f"{self.run.name!r} ({', '.join(self.run.endpoints) or 'detached'}; data in {self.config.directory})"
 
 
 def run_path(config: Config) -> Path:
@@ -95,9 +103,19 @@ def mark_ending(config: Config) -> None:
 
 def remove_run_file(config: Config) -> None:
     """Remove `run.json` if this process wrote it. A failed start must not remove another cluster's file."""
+    _remove_if_written_by(config, os.getpid())
+
+
+def forget_run_file(config: Config) -> None:
+    """Remove this machine's cached record of a detached cluster."""
+    with contextlib.suppress(OSError):
+        _remove_if_written_by(config, 0)
+
+
+def _remove_if_written_by(config: Config, pid: int) -> None:
     path = run_path(config).absolute()
     with contextlib.suppress(KittiwakeError):
-        if read_run_file(config).pid == os.getpid():
+        if read_run_file(config).pid == pid:
             path.unlink(missing_ok=True)
             with contextlib.suppress(OSError):
                 _link_to(path).unlink()
@@ -147,9 +165,10 @@ def is_up(cluster: Running) -> bool:
     """Return whether the cluster that wrote this `run.json` is still running.
 
     A cluster normally stops with its launcher. On an external Ray cluster it can outlive the launcher, and counts as
-    running if its coordinator accepts a connection.
+    running if its coordinator accepts a connection. A detached cluster counts as running until a command finds no
+    record of it in the store.
     """
-    if is_process(cluster.run):
+    if is_process(cluster.run) or (cluster.config.is_detached and not cluster.run.pid):
         return True
     if cluster.config.ray.address is None:
         return False
@@ -177,7 +196,7 @@ def started_at(pid: int) -> int | None:
 
 
 def _write(path: Path, run: RunFile) -> None:
-    temporary = path.with_suffix(".new")
+    temporary = path.with_suffix(".new" if run.pid else f".{os.getpid()}.new")  # any command may write a cache
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(msgspec.json.encode(run))

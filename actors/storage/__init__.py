@@ -7,6 +7,8 @@ session_store  a connection point's durable sessions, valid publications and dea
 output_writer  an exit point's matched output
 recording      the autoscaler's recorded signals
 users_file     reads, writes and watches users.yaml
+stored_users   keeps users.yaml in the store
+shared_store   the documents that all machines share through the store
 full_disk      detects a full disk
 waiting        makes writers wait for disk space or for the store
 locks          the errors of file systems without locks

@@ -46,6 +46,7 @@ class UsersReader:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self.name = str(path)
         self._copy = path.with_name(f".{path.name}.last-good")
         self._last_good: dict[str, str] = {}
         self._stamps: dict[Path, Stamp] = {path: None}
@@ -54,13 +55,21 @@ class UsersReader:
         """One message for each damaged file found by the last read."""
 
     @property
+    def exists(self) -> bool:
+        return self._path.exists()
+
+    def text(self) -> str:
+        """Return the text of the users file, or "" if the file does not exist."""
+        return self._path.read_text(encoding="utf-8-sig") if self.exists else ""
+
+    @property
     def has_changed(self) -> bool:
         """Whether the users file, or a file that it references, has changed since the last read."""
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.items())
 
     def read(self, text: str | None = None, *, is_strict: bool = False) -> UsersDocument:
         """Parse the users file, or `text` in its place. Raises ConfigError if it is invalid."""
-        named = NamedFiles(self._last_good | (self._stored() if self._is_saved else {}), is_strict)
+        named = NamedFiles(self._last_good | (self.saved_files() if self._is_saved else {}), is_strict)
         # Take the timestamps first, so that a change during the read is detected. A new file is just read again.
         before = {path: stamp_of(path) for path in self._stamps}
         try:
@@ -79,14 +88,15 @@ class UsersReader:
         The caller must hold the lock on the users file.
         """
         try:
-            if self._last_good != self._stored():
+            if self._last_good != self.saved_files():
                 write_users(self._copy, msgspec.json.encode(self._last_good).decode())
         except OSError:
             self._is_saved = False  # read-only folder: the in-memory contents are newer than the saved copy
         else:
             self._is_saved = True
 
-    def _stored(self) -> dict[str, str]:
+    def saved_files(self) -> dict[str, str]:
+        """Return the contents that `save` has backed up."""
         try:
             return msgspec.json.decode(self._copy.read_bytes(), type=dict[str, str])
         except (OSError, ValueError, msgspec.DecodeError):
@@ -97,10 +107,8 @@ class UsersFile:
     """Keeps the coordinator in sync with the users file. `say` receives messages about changes and errors."""
 
     def __init__(self, config: Config, say: Callable[[str], None]) -> None:
-        self._ports = config.ports
-        self._listeners = {SDK_LISTENER, MAIN_LISTENER, *(one.label for one in config.mqtt.listeners)}
+        self._config = config
         self._path = config.users_file
-        self._must_be_there = config.users is not None
         self._say = say
         self._reader = UsersReader(self._path)
         self._version: int | None = None
@@ -113,18 +121,8 @@ class UsersFile:
         """Raise ConfigError if the users file is invalid, or is required but missing."""
         if self._path.exists():
             self._reader.read(is_strict=True)
-        elif self._must_be_there:
-            raise ConfigError(
-                f"users: {self._path} is not there; `kittiwake user add NAME --role ROLE` makes it, with a first user"
-            )
         else:
-            for key, port in self._ports.items():
-                if port.needs_users:
-                    accepted = "true" if port.insecure else "no-users"
-                    raise ConfigError(
-                        f"{key}.host: {port.host} is open to others and there are no users: run "
-                        f'"kittiwake user add NAME --role ROLE", or set {key}.insecure: {accepted}'
-                    )
+            check_may_be_open(self._config)
 
     async def begin(self, admin: Admin, patience_s: float) -> None:
         """Send the users to a coordinator that has just started.
@@ -186,8 +184,7 @@ class UsersFile:
         self._version, self._is_due = state["version"], False
 
     def _warn(self, document: UsersDocument) -> None:
-        former, self._warnings = self._warnings, role_warnings(document.roles)
-        self._warnings += login_warnings(document, self._listeners)
+        former, self._warnings = self._warnings, users_warnings(document, self._config)
         for warning in self._warnings:
             if warning not in former:
                 self._say(f"{self._path}: {warning}")
@@ -197,6 +194,28 @@ class UsersFile:
         if failed and failed != self._failed:
             self._say(prefix + failed)
         self._failed = failed
+
+
+def check_may_be_open(config: Config) -> None:
+    """Raise ConfigError if the configuration does not allow the cluster to run without users."""
+    if config.users is not None:
+        raise ConfigError(
+            f"users: {config.users_file} is not there; `kittiwake user add NAME --role ROLE` makes it, "
+            "with a first user"
+        )
+    for key, port in config.ports.items():
+        if port.needs_users:
+            accepted = "true" if port.insecure else "no-users"
+            raise ConfigError(
+                f"{key}.host: {port.host} is open to others and there are no users: run "
+                f'"kittiwake user add NAME --role ROLE", or set {key}.insecure: {accepted}'
+            )
+
+
+def users_warnings(document: UsersDocument, config: Config) -> list[str]:
+    """Return the warnings about doubtful roles and weak logins."""
+    listeners = {SDK_LISTENER, MAIN_LISTENER, *(one.label for one in config.mqtt.listeners)}
+    return role_warnings(document.roles) + login_warnings(document, listeners)
 
 
 def stamp_of(path: Path) -> Stamp:

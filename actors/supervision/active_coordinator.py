@@ -32,6 +32,7 @@ from cluster.coordinator.records import State
 from cluster.messages import Peer
 
 if TYPE_CHECKING:
+    from actors.cluster_services import ClusterServices
     from actors.supervision.autoscaling import Autoscaling
 
 GOODBYE_S = 1.0
@@ -78,6 +79,7 @@ class ActiveCoordinator:
         self.process = process
         self.standby: Candidate | None = None
         """The standby coordinator, while one is ready to take over."""
+        self._services: ClusterServices | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
     async def begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
@@ -134,6 +136,11 @@ class ActiveCoordinator:
         else:
             self._spares.begin()
         self._run(self._succession.keep_standby(self._standby_actors()))
+        if settings.store.url is not None:
+            from actors.cluster_services import ClusterServices
+
+            environment = self._machine.environment
+            self._services = ClusterServices(settings, self._secret, self._policy, address, environment, self.end)
         return address
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
@@ -249,6 +256,8 @@ class ActiveCoordinator:
         for task in self._tasks:
             task.cancel()
         self._nodes.close()
+        if self._services is not None:
+            await self._services.close()
         self._shell.perform(self._machine.stop())
         deadline = asyncio.get_running_loop().time() + GOODBYE_S
         while self._shell.held_bytes() and asyncio.get_running_loop().time() < deadline:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from actors.web.connecting import login_hint, secret_file
+from actors.web.connecting import has_secret, has_users, login_hint
 from actors.web.console.key import new_key, read_key
 from cluster.config import Config
 
@@ -15,6 +15,6 @@ def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[s
     """
     key = (read_key(config) if keep_key else None) or new_key(config)
     lines = [f"the map: {url}  the console: {url}cluster#{key}"]
-    if config.users_file.exists() and not secret_file(config).exists():
+    if has_users(config) and not has_secret(config):
         lines.append(f"the map needs a login of its own: {login_hint(config)}")
     return lines

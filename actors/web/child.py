@@ -1,4 +1,6 @@
-"""Runs the web server as a child process of `kittiwake up` or `demo`, and restarts it when it dies.
+"""Runs the web server as a child process, and restarts it when it dies.
+
+The parent is `kittiwake up`, `kittiwake demo`, or the coordinator of a detached cluster.
 
 The parent owns the listening socket, so the address is stable and browsers queue during a restart. The child
 (`__main__.py`) reads JSON lines from stdin: first the configuration, then the demo's status updates. It exits when
@@ -28,8 +30,10 @@ END_S = 3.0
 
 
 class WebChild:
-    def __init__(self, config: Config, listener: socket.socket, say: Callable[[str], None]) -> None:
-        self.url = page_url(config, listener)
+    def __init__(
+        self, config: Config, listener: socket.socket, say: Callable[[str], None], host: str | None = None
+    ) -> None:
+        self.url = page_url(config, listener, host)
         self.started = asyncio.Event()
         """Set after the first attempt to start the process."""
         self._config = config
@@ -90,13 +94,20 @@ class WebChild:
 
 
 @contextlib.asynccontextmanager
-async def web_child(config: Config, say: Callable[[str], None]) -> AsyncIterator[WebChild | None]:
-    """Run the web process within the block, or yield None if it is disabled. `say` receives restart messages."""
+async def web_child(
+    config: Config, say: Callable[[str], None], host: str | None = None
+) -> AsyncIterator[WebChild | None]:
+    """Run the web process within the block, or yield None if it is disabled.
+
+    Args:
+        say: Receives restart messages.
+        host: The host in the page's URL if `web.host` is a wildcard address. None uses loopback.
+    """
     if not config.web.enabled:
         yield None
         return
     with listen(config.web) as listener:
-        child = WebChild(config, listener, say)
+        child = WebChild(config, listener, say, host)
         keeping = asyncio.create_task(child.keep_running())
         try:
             await child.started.wait()  # the caller may block the loop next, for example to start Ray

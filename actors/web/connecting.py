@@ -12,6 +12,8 @@ from pathlib import Path
 from actors.commands.admin_client import read_status
 from actors.listener.certificate_files import certificates_in, hosts_of
 from actors.startup.run_files import read_run_file
+from actors.storage.shared_store import cached_document
+from actors.storage.stored_users import WEB_SECRET, users_reader
 from cluster.client import Client, Connector, connect
 from cluster.client.address import parse_address
 from cluster.client.tls import ALPN, TlsError, refused
@@ -19,7 +21,6 @@ from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.loopback import is_loopback
 
-SECRET_FILE = "web.secret"
 CONNECT_S = 5.0
 
 _known_certificates: dict[str, list[bytes]] = {}
@@ -28,15 +29,35 @@ _known_certificates: dict[str, list[bytes]] = {}
 
 def secret_file(config: Config) -> Path:
     given = config.web.password_file
-    return config.directory / SECRET_FILE if given is None else Path(given)
+    return config.directory / WEB_SECRET if given is None else Path(given)
+
+
+def _is_secret_in_store(config: Config) -> bool:
+    return config.store.url is not None and config.web.password_file is None
 
 
 def login_hint(config: Config) -> str:
-    return f"kittiwake user add {config.web.user} --role subscriber > {secret_file(config)}"
+    command = f"kittiwake user add {config.web.user} --role subscriber"
+    return command if _is_secret_in_store(config) else f"{command} > {secret_file(config)}"
+
+
+def has_users(config: Config) -> bool:
+    return users_reader(config, cached_document).exists
+
+
+def has_secret(config: Config) -> bool:
+    if _is_secret_in_store(config):
+        return cached_document(config, WEB_SECRET) is not None
+    return secret_file(config).exists()
 
 
 def read_secret(config: Config) -> str:
     """Return the secret of `web.user`. Raises ConfigError with instructions if it is missing."""
+    if _is_secret_in_store(config):
+        stored = cached_document(config, WEB_SECRET)
+        if stored is None:
+            raise ConfigError(f"the store has no secret for the web page; `{login_hint(config)}` makes it")
+        return stored.decode(errors="replace")
     try:
         secret = secret_file(config).read_text(encoding="utf-8", errors="replace").strip()
     except OSError as error:
@@ -56,7 +77,7 @@ def remote_client(config: Config, url: str) -> Client:
 def local_client(
     config: Config, *, user: str | None = None, password: str | None = None, client_id: str | None = None
 ) -> Client:
-    """Return a client for the cluster whose data directory is on this machine.
+    """Return a client for the cluster whose data directory is on this machine, or whose store is configured.
 
     Each connection attempt asks the coordinator for a connection point, because their ports can change.
 
@@ -64,8 +85,9 @@ def local_client(
         KittiwakeError: The cluster is not running.
         ConfigError: The cluster requires a login, and the web page has no secret.
     """
-    read_run_file(config)
-    if user is None and password is None and config.users_file.exists():
+    if not config.is_detached:
+        read_run_file(config)
+    if user is None and password is None and has_users(config):
         user, password = config.web.user, read_secret(config)
 
     def connector_to(address: str | None) -> Connector:

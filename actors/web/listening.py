@@ -45,10 +45,10 @@ def listen(settings: WebSettings) -> socket.socket:
         raise KittiwakeError(f"the web page cannot listen on {address} (web.host, web.port): {reason}") from error
 
 
-def page_url(config: Config, listener: socket.socket) -> str:
-    """Return the page's URL, with a trailing slash."""
+def page_url(config: Config, listener: socket.socket, machine: str | None = None) -> str:
+    """Return the page's URL, with a trailing slash. A wildcard `web.host` is replaced by `machine`, or by loopback."""
     settings = config.web
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
+    host = {"0.0.0.0": machine or "127.0.0.1", "::": machine or "::1"}.get(settings.host, settings.host)
     if config.web_tls is None:
         return f"http://{join_address(host, listener.getsockname()[1])}/"
     return f"https://{join_address(next(iter(settings.names), host), listener.getsockname()[1])}/"

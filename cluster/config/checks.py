@@ -59,6 +59,13 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("lanes.ports", f"{lanes.ports!r} is not a range of ports, such as 7500-7599")
     if lanes.tls is not None and any(one.tls and one.tls.client_ca == lanes.tls.ca for one in config.ports.values()):
         yield ("lanes.tls.ca", "this CA also signs clients; `kittiwake tls new --lanes` creates a separate one")
+    stays_local = config.ray.lane_host is not None and is_loopback(config.ray.lane_host)
+    if guarded and config.is_detached and lanes.tls is None and not lanes.insecure and not stays_local:
+        yield (
+            "lanes.tls",
+            "readings and users would cross the network without TLS: set lanes.tls "
+            '("kittiwake tls new --lanes" creates the files), or set lanes.insecure: true',
+        )
     metrics = config.metrics
     if metrics.enabled and not is_loopback(metrics.host) and not metrics.token_file and not metrics.insecure:
         yield (

@@ -307,10 +307,13 @@ class LaneSettings(Settings, frozen=True):
     tls new --lanes` creates them.
     ports: The ports that cluster processes listen on for each other, such as `7500-7599`, for use in firewall rules.
     Each process on a machine needs one port. null uses any free port.
+    insecure: true allows unencrypted connections between machines. Otherwise a cluster with both `store.url` and
+    `ray.address` requires `tls`.
     """
 
     tls: LaneTls | None = None
     ports: str | None = None
+    insecure: bool = False
 
     @property
     def port_numbers(self) -> range:
@@ -781,6 +784,11 @@ class Config(Settings, frozen=True):
     def directory(self) -> Path:
         """The data directory, with `~` expanded."""
         return Path(self.data_directory).expanduser()
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether the cluster outlives the `kittiwake up` that starts it."""
+        return self.store.url is not None and self.ray.address is not None
 
     @property
     def web_tls(self) -> TlsFiles | None:

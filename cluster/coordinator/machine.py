@@ -145,6 +145,8 @@ class Coordinator:
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
         self._cold = cold
+        self.environment: dict[str, object] = {}
+        """Facts about the store, Ray and the web process, which the caller provides for the status document."""
         self.process: Mapping[str, int | str] | None = None
         """The pids, hosts and restart counters of the coordinator and its standby process.
 
@@ -288,7 +290,8 @@ class Coordinator:
 
     def status(self) -> dict[str, object]:
         """Return the cluster's status as a JSON document with one row per broker process."""
-        return self._status.document(self.process, self.metrics_address) | {"users": self._users.state()}
+        document = self._status.document(self.process, self.metrics_address) | {"users": self._users.state()}
+        return document | {"environment": self.environment} if self.environment else document
 
     def observed(self) -> Observed:
         """Return a snapshot of the cluster for the autoscaler."""

@@ -1,7 +1,7 @@
 """Distributes the user list to the connection points, and tracks the version that each has applied.
 
-The list comes from `kittiwake up` or `kittiwake user`. It is persisted before it is distributed, so it survives a
-coordinator failover, and a joining connection point receives the latest version before its first client.
+The list comes from `kittiwake up`, `kittiwake user` or the store. It is persisted before it is distributed, so it
+survives a coordinator failover, and a joining connection point receives the latest version before its first client.
 
 A starting cluster refuses clients until it receives the list, because the persisted list may be older than the users
 file.
@@ -28,6 +28,8 @@ class UsersRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The encoded user list; empty for a cluster without authentication."""
     failed: str | None = None
     """The error from reading the users file. "" clears the previous error, and None keeps it."""
+    revision: int | None = None
+    """The revision of the user list in the store, which orders concurrent requests. None without a store."""
 
 
 class UserDistribution:
@@ -37,6 +39,7 @@ class UserDistribution:
         self._shared = shared
         self._roster = roster
         self._conditions = conditions
+        self._revision = 0
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve the `users` operator request.
@@ -46,6 +49,10 @@ class UserDistribution:
             msgspec.DecodeError: The arguments are malformed.
         """
         request = msgspec.json.decode(arguments or b"{}", type=UsersRequest)
+        if request.revision is not None:
+            if request.revision < self._revision:
+                return self.state()
+            self._revision = request.revision
         if request.failed is not None:
             self._shared.users_failed = request.failed
         if request.document is not None:

@@ -260,7 +260,7 @@ def _with_file(
     named.paths.append(str(path))
     text = unreadable = ""
     try:
-        text = path.read_text(encoding="utf-8-sig", errors="replace")
+        text = path.read_text("utf-8-sig", "replace") if named.reads_files else named.last_good.get(owner, "")
     except OSError as error:
         unreadable = _located(lines, place, f"{name}: {error.strerror}")
     try:

@@ -26,6 +26,8 @@ class NamedFiles:
 
     If False, only the login method that needs the file is disabled.
     """
+    reads_files: bool = field(default=True, kw_only=True)
+    """If False, `last_good` provides the contents. For users in a store, whose files may be on another machine."""
     paths: list[str] = field(default_factory=list)
     """All referenced paths, including missing ones."""
     damage: list[str] = field(default_factory=list)

@@ -1,18 +1,27 @@
-"""The secret key that grants access to the console. It is stored in a file that only the cluster's owner can read."""
+"""The secret key that grants access to the console.
+
+The key is kept in the store if the cluster has one, and otherwise in a file that only the cluster's owner can read.
+"""
 
 from __future__ import annotations
 
 import os
 import secrets
 
+from actors.storage.database import StoreError
+from actors.storage.shared_store import cached_document, open_store
 from cluster.config import Config
 
 KEY_FILE = "console.key"
 
 
 def new_key(config: Config) -> str:
-    """Replace the console key with a new random one, and return it. Raises OSError."""
+    """Replace the console key with a new random one, and return it. Raises OSError or StoreError."""
     key = secrets.token_urlsafe(18)
+    if config.store.url is not None:
+        with open_store(config) as store:
+            store.documents.put(KEY_FILE, key.encode())
+        return key
     config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = config.directory / f"{KEY_FILE}.new"
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="ascii") as file:
@@ -23,6 +32,8 @@ def new_key(config: Config) -> str:
 
 def read_key(config: Config) -> str | None:
     try:
+        if config.store.url is not None:
+            return (cached_document(config, KEY_FILE) or b"").decode("ascii") or None
         return (config.directory / KEY_FILE).read_text(encoding="ascii").strip() or None
-    except (OSError, UnicodeError):
+    except (OSError, StoreError, UnicodeError):
         return None

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import click
 import pytest
@@ -606,7 +607,7 @@ def test_status(document: dict[str, Any], code: int, admin: FakeAdmin) -> None:
     admin.document = document
     result = kittiwake("status", "--json")
     assert result.exit_code == code
-    assert json.loads(result.stdout) == document
+    assert json.loads(result.stdout) == document | {"machine_loss": {"is_safe": False, "risks": {"one_machine": ANY}}}
     assert kittiwake("status").exit_code == code
 
 

@@ -1,0 +1,208 @@
+"""Starts, attaches to and stops a cluster that outlives the command that started it.
+
+A cluster is detached if it has both `store.url` and `ray.address`. The coordinator's lease shows whether the cluster
+runs, so attaching and stopping need no connection to Ray. `startup/run_record.py` describes the documents involved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import time
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import msgspec
+
+from actors.commands.admin_client import open_admin
+from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
+from actors.startup.obstacles import check_start
+from actors.startup.progress import StepProgress
+from actors.startup.ray_facts import coordinator_actors, kill_actors
+from actors.startup.ray_output import ray_output
+from actors.startup.run_files import RunFile, forget_run_file
+from actors.startup.run_record import (
+    DEAD_S,
+    POLL_S,
+    changed_keys,
+    delete_record,
+    has_coordinator,
+    is_stop_requested,
+    launch_lock,
+    locate,
+    read_record,
+    request_stop,
+)
+from actors.storage.shared_store import SharedStore, open_store
+from actors.storage.stored_users import check_stored_users
+from actors.web.console.key import new_key
+from autoscaler.policy import ScalingPolicy
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.readings.devices import with_devices
+
+RESTART_S = 45.0
+"""How long to wait for Ray to restart a coordinator that has no standby."""
+STOPPING_S = 120.0
+"""How long a coordinator may take to stop its cluster."""
+LAST_STEPS_S = 80.0
+"""How long a stopping coordinator may take after it has released its lease, mainly to seal the matched output."""
+
+
+async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], None]) -> Broker:
+    """Start the cluster unless it is running, and return once it serves. The caller's exit does not affect it.
+
+    Args:
+        fresh: Discard the state of an earlier cluster.
+        say: Receives progress messages and warnings, from any thread.
+
+    Raises:
+        KittiwakeError: The store or Ray is unusable, the cluster did not start, or `fresh` is set and it is running.
+    """
+    config, policy = with_policy(config)
+    config = with_devices(config)
+    progress = StepProgress(say)
+    try:
+        with open_store(config) as store:
+            progress.step("waiting for another `kittiwake up` to finish")
+            async with launch_lock(store):
+                check_stored_users(store, config, say)
+                progress.step("looking for a running coordinator")
+                run = await _running(store, DEAD_S) or await _start(store, config, policy, fresh, progress, say)
+        if run is not None:
+            if fresh:
+                raise KittiwakeError(f"cluster {config.name!r} is running: `kittiwake stop` must precede --fresh")
+            say(f"attached to the running cluster {config.name!r}")
+            for line in _changes(run, config, policy):
+                say(line)
+        progress.step("waiting until the cluster serves")
+        return await _serving(config)
+    finally:
+        progress.done()
+
+
+async def _running(store: SharedStore, patience_s: float) -> RunFile | None:
+    """Return the record of the cluster if its coordinator is alive. A cluster that is stopping is waited for."""
+    run = read_record(store)
+    if run is None:
+        return None
+    if is_stop_requested(store, run):
+        await _wait_for_stop(store, run)
+        return None
+    return run if await has_coordinator(store, patience_s) else None
+
+
+async def _start(
+    store: SharedStore,
+    config: Config,
+    policy: ScalingPolicy | None,
+    fresh: bool,
+    progress: StepProgress,
+    say: Callable[[str], None],
+) -> RunFile | None:
+    """Start the cluster and return None, or return the record of a cluster that Ray has revived meanwhile."""
+    await check_start(config)
+    join_output(config).close()  # fail early if the output is unusable
+    progress.step("connecting to Ray")
+    async with _connected(config) as ray:
+        if (earlier := read_record(store)) is not None:
+            progress.step("waiting for Ray to restart the coordinator")
+            if await asyncio.to_thread(coordinator_actors) and (run := await _running(store, RESTART_S)):
+                return run
+            say("the cluster's coordinator is gone; restarting the cluster")
+            request_stop(store, earlier)  # in case a machine of the earlier run comes back
+            delete_record(store, earlier)
+        await asyncio.to_thread(kill_actors)
+        new_key(config)
+        try:
+            await start_cluster(ray, config, [], fresh, policy, None, progress)
+        except BaseException:
+            await asyncio.to_thread(kill_actors)
+            if (failed := read_record(store)) is not None:
+                delete_record(store, failed)
+            raise
+    return None
+
+
+@contextlib.asynccontextmanager
+async def _connected(config: Config) -> AsyncIterator[Any]:
+    prepare_environment()
+    ray: Any = await asyncio.to_thread(importlib.import_module, "ray")
+    with ray_output(show_deaths=False):
+        await init_ray(ray, config)
+        try:
+            yield ray
+        finally:
+            await asyncio.to_thread(ray.shutdown)
+
+
+def _changes(run: RunFile, config: Config, policy: ScalingPolicy | None) -> list[str]:
+    """Return a warning if the running cluster was started with another configuration or scaling policy."""
+    keys = list(changed_keys(run.settings or {}, msgspec.to_builtins(config)))
+    if run.policy is not None and policy is not None:
+        keys += changed_keys(run.policy, msgspec.json.decode(msgspec.json.encode(policy)), "the policy's ")
+    if not keys:
+        return []
+    advice = "; `kittiwake scale` changes layer sizes at once" if any(key.startswith("layers.") for key in keys) else ""
+    return [
+        f"NOT APPLIED: the configuration differs from the running cluster's in {', '.join(keys)}. "
+        f"To apply it, run `kittiwake stop` and then `kittiwake up`{advice}"
+    ]
+
+
+async def _serving(config: Config) -> Broker:
+    deadline = time.monotonic() + config.ray.start_timeout_s
+    while True:
+        try:
+            await asyncio.to_thread(locate, config)
+            admin = open_admin(config)
+            status = await admin.status()
+            if status["state"] == "serving" and status["users"]["version"] is not None:
+                return broker_of(config, admin, status)
+            reason = f"its state is {status['state']}"
+        except KittiwakeError as error:
+            reason = str(error)
+        if time.monotonic() > deadline:
+            raise KittiwakeError(f"cluster {config.name!r} does not serve: {reason}")
+        await asyncio.sleep(POLL_S)
+
+
+async def stop_detached(config: Config, say: Callable[[str], None]) -> None:
+    """Stop the cluster, and return once its coordinator has finished. Raises KittiwakeError if it is not running."""
+    run = await asyncio.to_thread(locate, config)
+    with open_store(config) as store:
+        request_stop(store, run)
+        say(f"ending cluster {config.name!r}")
+        if not await _wait_for_stop(store, run):
+            say("no coordinator has finished the shutdown; ending the remaining processes through Ray")
+            async with launch_lock(store):
+                if (now := read_record(store)) is not None and now.secret == run.secret:
+                    delete_record(store, run)
+                    await _kill_remains(config, say)
+    forget_run_file(config)
+
+
+async def _wait_for_stop(store: SharedStore, run: RunFile) -> bool:
+    """Wait while a coordinator is stopping the cluster, and return whether it has finished."""
+    from actors.storage.lease import read_lease
+
+    begun_s = changed_s = time.monotonic()
+    seen = None
+    while (now := await asyncio.to_thread(read_record, store)) is not None and now.secret == run.secret:
+        lease = await asyncio.to_thread(read_lease, store.postgres)
+        if lease != seen:
+            seen, changed_s = lease, time.monotonic()
+        patience_s = LAST_STEPS_S if lease.released else DEAD_S
+        if time.monotonic() > min(changed_s + patience_s, begun_s + STOPPING_S):
+            return False
+        await asyncio.sleep(POLL_S)
+    return True
+
+
+async def _kill_remains(config: Config, say: Callable[[str], None]) -> None:
+    try:
+        async with _connected(config):
+            await asyncio.to_thread(kill_actors)
+    except KittiwakeError as error:
+        say(f"{error}. Processes on the surviving machines may still run; the next `kittiwake up` ends them")

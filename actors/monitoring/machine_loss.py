@@ -1,0 +1,84 @@
+"""Decides whether the cluster would survive the loss of any one machine, without losing data or staying down.
+
+The decision is a pure function of the configuration and the status document.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from cluster.config import Config
+from cluster.messages import CONNECTION_POINT
+
+Document = Mapping[str, Any]
+
+
+def loss_risks(config: Config, status: Document) -> dict[str, str]:
+    """Return why losing a machine would be harmful now, as messages by a stable key. Empty if any one may be lost."""
+    if config.ray.address is None:
+        return {"one_machine": "the cluster runs on one machine: set ray.address and store.url to use several"}
+    return dict([*_data_risks(config, status), *_service_risks(config, status), *_ray_risks(config, status)])
+
+
+def _data_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
+    if config.store.url is None:
+        yield "no_store", "the state is in files, which are lost with their disk: set store.url"
+    if config.output.path is not None and ("://" not in config.output.path or config.output.path.startswith("file:")):
+        yield "local_output", "output.path is a local folder, which is lost with its machine: use an s3:// URI"
+    if config.store.url is None:
+        return
+    store = status.get("environment", {}).get("store") or {"error": "not queried yet"}
+    if "error" in store:
+        yield "store_unknown", f"the store's settings are unknown: {store['error']}"
+        return
+    if store["fsync"] != "on":
+        yield "fsync", "PostgreSQL runs with fsync off, so a crash of its machine loses commits"
+    if store["synchronous_commit"] in ("off", "local"):
+        yield "synchronous_commit", f"PostgreSQL's synchronous_commit is {store['synchronous_commit']}: set it to on"
+    if not store["synchronous_standby_names"]:
+        yield (
+            "no_synchronous_standby",
+            "the PostgreSQL primary has no synchronous standby, so its loss loses commits, unless a managed service "
+            "replicates its disk: set synchronous_standby_names",
+        )
+
+
+def _service_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
+    if status["state"] != "serving":
+        yield "not_serving", f"the cluster is {status['state']}"
+    coordinator = status.get("coordinator", {})
+    if config.store.url is not None and coordinator.get("standby_host") in (None, coordinator.get("host")):
+        yield "no_standby", "no standby coordinator is ready on another machine"
+    hosts = {row["host"] for row in status["members"] if row["layer"] == CONNECTION_POINT and row.get("host")}
+    if len(hosts) == 1:
+        yield "connection_points", f"all connection points are on {min(hosts)}: run two or more, on several machines"
+    if status.get("environment", {}).get("connection_points_min") == 1:
+        yield "policy", "the scaling policy allows a single connection point: set its min_replicas to 2 or more"
+
+
+def _ray_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
+    if config.store.url is None:
+        return
+    ray = status.get("environment", {}).get("ray") or {"error": "not queried yet"}
+    if "error" in ray:
+        yield "ray_unknown", f"Ray's head does not report its nodes, so no process can be replaced: {ray['error']}"
+        return
+    if ray["has_redis"] is None:
+        yield "ray_unknown", "it is not known yet whether Ray's head keeps its tables in Redis"
+    elif not ray["has_redis"]:
+        yield "no_redis", "Ray's head keeps its tables in memory: start it with RAY_REDIS_ADDRESS"
+    hosts = {row.get("host") for row in status["members"]}
+    hosts |= {row["address"] for row in status.get("machines", []) if row["coordinator"]}
+    if ray["head"] is not None and ray["head"] in hosts:
+        yield "busy_head", f"Ray's head {ray['head']} runs cluster processes: start it with --num-cpus=0"
+    unusable = {row["address"] for row in status.get("machines", []) if row["state"] != "up"}
+    places = {
+        address: int(cpus / config.ray.cpus_per_role + 1e-6)
+        for address, cpus in ray["cpus"].items()
+        if address not in unusable
+    }
+    needed = len(status["members"]) + 1  # and the coordinator
+    left = sum(places.values()) - max(places.values(), default=0)
+    if left < needed:
+        yield "capacity", f"without the largest machine, Ray has CPUs for {left} of {needed} processes: add a machine"

@@ -1,0 +1,179 @@
+"""Keeps the users file in the store, so that every machine and every coordinator sees the same users.
+
+One document holds the text of the users file and the contents of the files that the text refers to. Each change raises
+the document's revision, and is written by compare-and-set, so concurrent commands lose no changes.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from actors.storage.database import StoreError
+from actors.storage.shared_store import SharedStore, open_store, read_document
+from actors.storage.users_file import UsersReader, check_may_be_open
+from cluster.config import Config
+from cluster.errors import ConfigError
+from cluster.users.document import UsersDocument, users_from
+from cluster.users.named_files import NamedFiles
+
+USERS = "users"
+WEB_SECRET = "web.secret"
+"""The secret of `web.user`: the name of both its file in the data directory and its document in the store."""
+SOURCE = "the store's users.yaml"
+
+
+class StoredUsers(msgspec.Struct, frozen=True):
+    revision: int = 0
+    """The number of changes so far. 0 means that the cluster has no users."""
+    text: str = ""
+    files: dict[str, str] = {}
+    """The contents of the referenced files, as in `NamedFiles.last_good`."""
+    applied: list[str] = []
+    """The hashes of the local users files that were copied to the store."""
+
+    def parse(self) -> tuple[UsersDocument, list[str]]:
+        """Return the users, and a message for each referenced file that the store lacks. Raises ConfigError."""
+        named = NamedFiles(dict(self.files), is_strict=False, reads_files=False)
+        return users_from(self.text.encode(), SOURCE, Path(), named), named.damage
+
+    def with_file(self, path: Path, text: str) -> tuple[StoredUsers, list[str]]:
+        """Return these users replaced by `text`, which was read from `path`, and the warnings about referenced files.
+
+        A referenced file that is missing or damaged keeps its stored content. Raises ConfigError.
+        """
+        named = NamedFiles(UsersReader(path).saved_files() | self.files)
+        users_from(text.encode(), str(path), path.parent, named)
+        applied = list(dict.fromkeys([*self.applied, _hash(path)]))
+        return StoredUsers(self.revision, text, named.last_good, applied), named.damage
+
+
+def decode_users(content: bytes | None) -> StoredUsers:
+    try:
+        return StoredUsers() if content is None else msgspec.json.decode(content, type=StoredUsers)
+    except msgspec.DecodeError as error:
+        raise StoreError(f"{SOURCE} is corrupt: {error}") from error
+
+
+def change_users(store: SharedStore, change: Callable[[StoredUsers], StoredUsers]) -> StoredUsers:
+    """Apply `change` to the stored users, and return the result. `change` runs again after a concurrent change."""
+    while True:
+        content = store.documents.get(USERS)
+        before = decode_users(content)
+        after = change(before)
+        if after == before:
+            return before
+        after = msgspec.structs.replace(after, revision=before.revision + 1)
+        if store.replace(USERS, content, msgspec.json.encode(after)):
+            return after
+
+
+def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], None]) -> StoredUsers:
+    """Copy this machine's users file and web secret to a store that has none, and return the stored users.
+
+    `say` receives a message if the users file was copied, or if it has changes that are not in the store.
+    """
+    path, is_copied = config.users_file, False
+
+    def adopt(stored: StoredUsers) -> StoredUsers:
+        nonlocal is_copied
+        is_copied = not stored.revision and path.exists()
+        if not is_copied:
+            return stored
+        UsersReader(path).read(is_strict=True)  # also checks the file's permissions
+        return stored.with_file(path, path.read_text(encoding="utf-8-sig"))[0]
+
+    stored = change_users(store, adopt)
+    if is_copied:
+        say(f"{path} was copied to the store; from now on, edit it with `kittiwake user export` and `user apply`")
+    for line in unapplied_line(config, stored):
+        say(line)
+    secret = config.directory / WEB_SECRET
+    if secret.exists() and (content := secret.read_bytes().strip()):
+        store.documents.setdefault(WEB_SECRET, content)
+    return stored
+
+
+def unapplied_line(config: Config, stored: StoredUsers) -> list[str]:
+    """Return a warning if this machine has a users file that was never copied to the store."""
+    path = config.users_file
+    if not path.exists() or _hash(path) in stored.applied:
+        return []
+    return [
+        f"{path} is NOT in effect, because the users are in the store: delete the file, or replace the stored users "
+        f"with `kittiwake user apply --force {path}`"
+    ]
+
+
+def check_stored_users(store: SharedStore, config: Config, say: Callable[[str], None]) -> None:
+    """Prepare the users for a cluster's start. Raises ConfigError if they are invalid, or required but missing."""
+    stored = adopt_local_users(store, config, say)
+    if stored.revision:
+        stored.parse()
+    else:
+        check_may_be_open(config)
+
+
+def import_users(source: Path, config: Config) -> list[str]:
+    """Copy the users and the web secret to an empty store, for `kittiwake store import`, and describe the result.
+
+    The files are read from their configured places, not from `source`, because the users file has relative paths.
+    """
+    del source
+    with open_store(config) as store:
+        adopt_local_users(store, config, lambda _: None)
+        stored = decode_users(store.documents.get(USERS))
+    if not config.users_file.exists():
+        return []
+    document = UsersReader(config.users_file).read()
+    if stored.parse()[0] != document:
+        raise StoreError(f"{SOURCE} differs from {config.users_file}")
+    return [f"{len(document.users):,} user{'' if len(document.users) == 1 else 's'}"]
+
+
+class StoredUsersReader:
+    """Reads the users from the store, with the interface of `UsersReader`. All members may raise StoreError.
+
+    Args:
+        fetch: Returns a shared document by name.
+    """
+
+    name = SOURCE
+
+    def __init__(self, config: Config, fetch: Callable[[Config, str], bytes | None] = read_document) -> None:
+        self._fetch = functools.partial(fetch, config, USERS)
+        self._content: bytes | None = None
+        self.damage: list[str] = []
+
+    @property
+    def exists(self) -> bool:
+        return self._fetch() is not None
+
+    @property
+    def has_changed(self) -> bool:
+        return self._fetch() != self._content
+
+    def text(self) -> str:
+        return decode_users(self._fetch()).text
+
+    def read(self) -> UsersDocument:
+        self._content = self._fetch()
+        if self._content is None:
+            raise ConfigError("the store has no users")
+        document, self.damage = decode_users(self._content).parse()
+        return document
+
+
+def users_reader(
+    config: Config, fetch: Callable[[Config, str], bytes | None] = read_document
+) -> UsersReader | StoredUsersReader:
+    """Return a reader of the cluster's users: from the store if there is one, otherwise from the users file."""
+    return UsersReader(config.users_file) if config.store.url is None else StoredUsersReader(config, fetch)
+
+
+def _hash(path: Path) -> str:
+    return hashlib.sha256(path.read_bytes()).hexdigest()

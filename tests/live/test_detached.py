@@ -1,0 +1,106 @@
+"""A cluster with a store outlives `kittiwake up`, and is operated from machines that share only its configuration."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+
+from tests.live.processes import lives, wait_for
+from tests.live.test_nodes import pytestmark as node_marks
+from tests.live.test_nodes import raylets  # noqa: F401 (a fixture)
+
+pytestmark = [*node_marks, pytest.mark.slow]
+
+
+class Machine:
+    """Runs commands with a configuration and a data directory of its own."""
+
+    def __init__(self, folder, settings):
+        folder.mkdir()
+        (folder / "city.yaml").write_text(json.dumps(settings))
+        self._folder = folder
+
+    def start(self, *words, **variables):
+        return subprocess.Popen(
+            [sys.executable, "-m", "actors.cli", *words],
+            env=os.environ | {"KITTIWAKE_CONFIG": str(self._folder / "city.yaml")} | variables,
+            cwd=self._folder,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
+    def run(self, *words, **variables):
+        return finished(self.start(*words, **variables))
+
+    def status(self):
+        return json.loads(self.start("status", "--json").communicate()[0] or "{}")
+
+
+def finished(process):
+    out, err = process.communicate()
+    print(process.args[3:], out, err)
+    assert process.returncode == 0, err
+    return out, err
+
+
+def pids(status):
+    return [status["coordinator"]["pid"], *(row["pid"] for row in status["members"])]
+
+
+def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path):  # noqa: F811
+    settings = {
+        "name": "city",
+        "data_directory": "data",
+        "store": {"url": store_url},
+        "ray": {"address": raylets.address, "lane_host": "127.0.0.1"},
+        "client_port": {"port": 0},
+        "mqtt": {"enabled": False},
+        "metrics": {"port": 0},
+        "web": {"port": 0},
+        "timing": {"role_lost_ms": 30_000},
+    }
+    one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", settings)
+    third = Machine(tmp_path / "third", settings)
+
+    reports = [finished(up)[1] for up in [one.start("up", "--detach"), other.start("up", "--detach")]]
+    (attached,) = [report for report in reports if "attached to" in report]
+    assert "differs from the running cluster's in data_directory." in attached
+    assert "RAY_REDIS_ADDRESS" in attached
+
+    secret, report = third.run("user", "add", "anna", "--role", "operator")
+    assert "in force at 1 of 1" in report
+    login = {"KITTIWAKE_USER": "anna", "KITTIWAKE_PASSWORD": secret.strip()}
+    third.run("scale", "matchers=2")  # starts a process after the job that started the cluster has ended
+    first = third.status()
+
+    os.kill(first["coordinator"]["pid"], signal.SIGKILL)
+
+    def has_page_again():
+        status = third.status()
+        is_other = status.get("state") == "serving" and status["coordinator"]["pid"] != pids(first)[0]
+        return is_other and "url" in status["environment"].get("web", {})
+
+    wait_for(has_page_again, "no other coordinator serves the page")
+    with urllib.request.urlopen(third.status()["environment"]["web"]["url"]) as page:
+        assert page.status == 200
+    other.run("pub", '{"no2": 1}', **login)
+
+    running = pids(one.status())
+    watching = one.start("up")
+    watching.stdout.readline()
+    assert "remaining processes" not in third.run("stop")[1]
+    watching.communicate()
+    wait_for(lambda: not any(map(lives, running)), "processes were left behind")
+    assert "no cluster 'city' runs" in other.start("status").communicate()[1]
+
+    other.run("up", "--detach")
+    assert sum(row["layer"] == "matcher" for row in one.status()["members"]) == 2
+    one.run("pub", '{"no2": 2}', **login)
+    one.run("stop")

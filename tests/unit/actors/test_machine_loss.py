@@ -1,0 +1,87 @@
+"""The decision whether any one machine may be lost, and its lines in `kittiwake status`."""
+
+from __future__ import annotations
+
+import copy
+
+import pytest
+
+from actors.commands.status import loss_lines, machine_lines
+from actors.monitoring.machine_loss import loss_risks
+from cluster.config import Config, config_from
+from cluster.errors import ConfigError
+
+SETTINGS = {
+    "ray": {"address": "auto", "cpus_per_role": 0.5},
+    "store": {"url": "postgresql://db/city"},
+    "lanes": {"insecure": True},
+    "output": {"path": "s3://city/matched"},
+}
+STATUS = {
+    "state": "serving",
+    "coordinator": {"host": "a", "standby_host": "b"},
+    "members": [
+        {"layer": "connection_point", "host": "a"},
+        {"layer": "connection_point", "host": "b"},
+        {"layer": "matcher", "host": "c"},
+    ],
+    "machines": [
+        {"address": name, "state": "up", "coordinator": name == "a", "slices": ["exit_point 0"]}
+        | {"spares": 0, "spares_wanted": 1}
+        for name in "abc"
+    ],
+    "environment": {
+        "store": {"fsync": "on", "synchronous_commit": "on", "synchronous_standby_names": "ANY 1 (*)"},
+        "ray": {"head": "head", "has_redis": True, "cpus": {"head": 0, "a": 4, "b": 1, "c": 1}},
+        "connection_points_min": 2,
+    },
+}
+
+
+def test_a_sound_cluster_may_lose_any_machine():
+    assert loss_lines(config_from(SETTINGS), STATUS) == ["any one machine may be lost now"]
+    rows = "\n".join(machine_lines(STATUS)).split("\n")
+    assert rows[3].split(maxsplit=5) == ["b", "up", "0", "of", "1", "standby coordinator, exit point 0"]
+
+
+@pytest.mark.parametrize(
+    ("path", "value", "risk"),
+    [
+        ("settings.store.url", None, "no_store"),
+        ("settings.output.path", "output", "local_output"),
+        ("settings.output.path", "file:///data", "local_output"),
+        ("status.environment.store.fsync", "off", "fsync"),
+        ("status.environment.store.synchronous_commit", "local", "synchronous_commit"),
+        ("status.environment.store.synchronous_standby_names", "", "no_synchronous_standby"),
+        ("status.environment.store", {"error": "unreachable"}, "store_unknown"),
+        ("status.state", "recovering", "not_serving"),
+        ("status.coordinator.standby_host", None, "no_standby"),
+        ("status.coordinator.standby_host", "a", "no_standby"),
+        ("status.members.1.host", "a", "connection_points"),
+        ("status.environment.connection_points_min", 1, "policy"),
+        ("status.environment.ray.has_redis", False, "no_redis"),
+        ("status.environment.ray.has_redis", None, "ray_unknown"),
+        ("status.environment.ray", {"error": "no response"}, "ray_unknown"),
+        ("status.members.2.host", "head", "busy_head"),
+        ("status.environment.ray.cpus.c", 0.9, "capacity"),
+        ("status.machines.2.state", "draining", "capacity"),
+    ],
+)
+def test_each_weakness_is_reported_alone(path, value, risk):
+    place = given = copy.deepcopy({"settings": SETTINGS, "status": STATUS})
+    *parents, last = path.split(".")
+    for key in parents:
+        place = place[int(key) if key.isdigit() else key]
+    place[last] = value
+    assert list(loss_risks(config_from(given["settings"]), given["status"])) == [risk]
+
+
+def test_a_single_machine_may_not_be_lost():
+    assert list(loss_risks(Config(), {})) == ["one_machine"]
+
+
+def test_a_store_on_several_machines_needs_encrypted_lanes():
+    with pytest.raises(ConfigError, match=r"lanes\.tls: .* lanes\.insecure: true"):
+        config_from(SETTINGS | {"lanes": {}})
+    config_from(SETTINGS | {"lanes": {}, "ray": {"address": "auto", "lane_host": "127.0.0.1"}})
+    config_from(SETTINGS | {"lanes": {}, "ray": {}})
