@@ -40,6 +40,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("web", "web", "Serve the live map and the console."),
         CommandEntry("scale", "scale", "Change the number of slices in a layer."),
         CommandEntry("replace", "scale", "Replace a slice with a new process."),
+        CommandEntry("drain", "drain", "Move everything off a machine."),
         CommandEntry("transitions", "scale", "Show recent scaling operations."),
         CommandEntry("abort", "scale", "Abort the running scaling operation."),
         CommandEntry("autoscaler", "autoscaler", "Inspect and control the autoscaler."),

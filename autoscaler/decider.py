@@ -87,11 +87,7 @@ class Decider:
         self._watches = {one.name: Watch(one) for one in policy.slo}
         peaks = Peaks(policy.guards.hold_peaks_s)
         layers = {layer: one for layer in LAYERS if (one := policy.layers.of(layer)) is not None}
-        self.scale_down_window_s = max(
-            (one.behavior.scale_down.stabilization_window_s + one.downscale_delay_s for one in layers.values()),
-            default=0.0,
-        )
-        self._rise = Rise(self.scale_down_window_s, policy.look_back_period_s)
+        self._rise = Rise(policy.scale_down_window_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
         self._shortage = Shortage(layers, policy, self._rise) if grow else None
         self._reshaping = None if policy.layers.matcher is None else Reshaping(policy.layers.matcher)

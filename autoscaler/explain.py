@@ -51,9 +51,10 @@ def text_of(explained: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def nodes_document(planner: NodePlanner, count: int) -> dict[str, Any]:
+def nodes_document(planner: NodePlanner, count: int, trouble: str = "") -> dict[str, Any]:
     """Return the request to Ray and the last `count` decisions about nodes, for the `nodes` key of `document`."""
     return {
+        "trouble": trouble,
         "requested_processes": None if planner.demand is None else planner.demand.processes,
         "decisions": msgspec.to_builtins(list(planner.decisions)[-count:] if count else []),
     }
@@ -62,6 +63,8 @@ def nodes_document(planner: NodePlanner, count: int) -> dict[str, Any]:
 def _nodes(nodes: dict[str, Any], zone: ZoneInfo) -> list[str]:
     requested = nodes["requested_processes"]
     lines = [f"nodes: Ray is asked for {'nothing yet' if requested is None else f'{requested} processes'}"]
+    if nodes["trouble"]:
+        lines.append(nodes["trouble"])
     for one in msgspec.convert(nodes["decisions"], list[NodeDecision]):
         advised = " (advised)" if one.advised else ""
         lines.append(f"{_time(one.at_s, zone)} {one.nodes} in service, {one.action}{advised}: {one.reason}")

@@ -2,10 +2,11 @@
 
 Capacity is counted in processes, each of which reserves `ray.cpus_per_role`. The cluster needs capacity for
 
-    its processes       slices, spares, coordinator, standby and services
+    its processes       slices, spares, the standby, and the coordinator, which also runs the services
     other programs      whatever else has reserved CPUs on the same nodes
     waiting processes   those that the scaling policy would add if they fitted
-    a reserve           with a store, as much as the largest node holds, so that any one node can be lost
+    a reserve           with a store, as much as the largest node holds, so that any one node can be lost. The spares
+                        are part of the reserve, because they become the lost node's slices
 
 If the nodes hold less, or their cores are too busy for the waiting processes, the planner raises the request to Ray.
 The layers grow later, when the decider sees the new node. Otherwise the request is just high enough for Ray to keep
@@ -19,7 +20,7 @@ more process, and their cores must stay well below the load at which a node is r
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -45,7 +46,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """How many of this cluster's processes run on the node."""
     foreign: int = 0
     """The capacity that other programs have reserved."""
-    head: bool = False
+    pinned: bool = False
+    """Whether the node cannot be released: it is Ray's head, or runs a coordinator that cannot move."""
     coordinator: bool = False
     drain: str = ""
     """`draining`, `drained`, or empty for a node in service."""
@@ -58,6 +60,14 @@ class Fleet(msgspec.Struct, frozen=True):
 
     nodes: tuple[Node, ...]
     processes: int
+    """The slices and coordinators."""
+    spares: Callable[[int], int]
+    """Returns how many spare processes the cluster keeps on a given number of nodes."""
+
+    @property
+    def serving(self) -> list[Node]:
+        """The nodes on which processes may start."""
+        return [node for node in self.nodes if node.capacity and not node.drain]
 
 
 class Demand(msgspec.Struct, frozen=True):
@@ -136,7 +146,7 @@ class NodePlanner:
         """
         self._now_s += signals.interval_s
         self._clock_s, self._acting = clock_s, acting
-        serving = [node for node in fleet.nodes if node.capacity and not node.drain]
+        serving = fleet.serving
         if {node.id for node in serving} != {node.id for node in self._serving}:
             self._changed_s = self._needed_s = self._now_s
             self._short_s, self._unplaced, self._short_of_cores = None, 0, 0
@@ -144,6 +154,7 @@ class NodePlanner:
         if decision is not None and decision.layers and self._now_s - self._changed_s >= self._settle_s:
             self._unplaced, self._short_of_cores = decision.unplaced, decision.short_of_cores
         missing, reason = self._shortage(fleet)
+        change: Release | Reclaim | None
         if missing:
             self._needed_s = self._now_s
             demand, change = self._grow(fleet, missing, reason)
@@ -160,22 +171,31 @@ class NodePlanner:
         self._needed_s = self._now_s
         self._record("refused", reason)
 
-    def _need(self, fleet: Fleet, nodes: Sequence[Node]) -> tuple[int, str]:
+    def placeable(self, fleet: Fleet) -> int:
+        """Return how many more slices fit on the nodes without using up the spares or the reserve."""
+        return max(0, _capacity(fleet.serving) - self._need(fleet, fleet.serving, 0)[0])
+
+    def _need(self, fleet: Fleet, nodes: Sequence[Node], waiting: int) -> tuple[int, str]:
         """Return the capacity that the cluster needs if it runs on `nodes`, and the terms of that sum as text."""
+        spares = fleet.spares(len(nodes))
+        largest = max((node.capacity for node in nodes), default=0)
         terms = {
-            "processes": fleet.processes,
-            "waiting": self._unplaced,
+            "running": fleet.processes,
+            "spare": spares,
+            "waiting": waiting,
             "of other programs": sum(node.foreign for node in nodes),
-            "to survive the loss of a node": max((node.capacity for node in nodes), default=0) * self._reserve,
+            "to survive the loss of a node": max(0, largest - spares) if self._reserve else 0,
         }
         return sum(terms.values()), " + ".join(f"{count} {name}" for name, count in terms.items() if count)
 
     def _shortage(self, fleet: Fleet) -> tuple[int, str]:
         """Return how many more processes the nodes must hold, and why."""
-        need, terms = self._need(fleet, self._serving)
+        need, terms = self._need(fleet, self._serving, self._unplaced)
         capacity = _capacity(self._serving)
         if need > capacity:
             return need - capacity, f"the nodes hold {capacity} processes, and {need} are needed ({terms})"
+        if self._unplaced:
+            return self._unplaced, "the next step of the matchers needs more processes at once than the nodes hold"
         return self._short_of_cores, f"the cores are too busy for {self._short_of_cores} more of the slices"
 
     def _grow(self, fleet: Fleet, missing: int, reason: str) -> tuple[Demand, Reclaim | None]:
@@ -204,13 +224,15 @@ class NodePlanner:
             return self._await_removal(leaving)
         self._drained_s = None
         candidates = sorted(
-            (node for node in self._serving if not node.head and not node.foreign),
+            (node for node in self._serving if not node.pinned and not node.foreign),
             key=lambda node: (node.coordinator, node.ours, node.id),
         )
         obstacles = [self._obstacle(signals, fleet, node) for node in candidates]
         if all(obstacles):
             self._needed_s = self._now_s
-            self._record("keep", obstacles[0] if obstacles else "each node is Ray's head or runs other programs")
+            self._record(
+                "keep", obstacles[0] if obstacles else "each node runs Ray's head, the coordinator or other programs"
+            )
             return None
         node = candidates[obstacles.index("")]
         left_s = self._needed_s + self._window_s - self._now_s
@@ -225,7 +247,7 @@ class NodePlanner:
     def _obstacle(self, signals: Signals, fleet: Fleet, node: Node) -> str:
         """Return why the cluster cannot do without `node`, or an empty string."""
         others = [one for one in self._serving if one is not node]
-        need, terms = self._need(fleet, others)
+        need, terms = self._need(fleet, others, 0)
         if need >= _capacity(others):
             return (
                 f"without {node.name} the nodes hold {_capacity(others)} processes, "

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import Meta, structs
 
 from autoscaler.grid import Bounds
 from autoscaler.model.costs import Interest
@@ -412,7 +412,7 @@ class Guards(Settings, frozen=True):
     times. Resets when the load or size doubles or halves, or the layer shrinks or becomes overloaded.
     catch_up_s: shrinking waits until the remaining slices could clear the backlog in this time. 0 disables this.
     require_placeable: growth waits while no node has capacity, and load-driven growth also while all cores are busy.
-    Set it to false if nodes are added automatically for pending slices.
+    With `ray.grow` it is always true, and the autoscaler requests a node from Ray.
     hold_peaks_s: if a released size is needed again within this time, the layer shrinks only after 1.5 times the
     interval between such peaks, up to this time. 0 disables this.
     excluded_periods: times such as `Sat 02:00-04:00`, `Mon-Fri 07:00-09:30` or `22:00-06:00`, in the policy's timezone,
@@ -493,3 +493,11 @@ class ScalingPolicy(Settings, frozen=True):
     capacity: CapacityPolicy = CapacityPolicy()
     guards: Guards = Guards()
     fallback: Fallback = Fallback()
+
+    @property
+    def scale_down_window_s(self) -> float:
+        """The longest time that any layer waits before it shrinks: its stabilisation window plus its delay."""
+        layers = [one for one in structs.astuple(self.layers) if one is not None]
+        return max(
+            (one.behavior.scale_down.stabilization_window_s + one.downscale_delay_s for one in layers), default=0.0
+        )

@@ -19,6 +19,9 @@ from cluster.messages.ids import subscription_id
 from cluster.verdict import judged
 
 POLL_S = 0.05
+DRAIN_POLL_S = 0.2
+TAKEOVER_S = 60.0
+"""How long a caller that waits for a drain tolerates the absence of a coordinator."""
 
 Question = OperatorRequest | StatusRequest
 Ask = Callable[[Question], Awaitable[Answer | Status]]
@@ -91,6 +94,60 @@ class Admin:
     ) -> Document:
         """Replace one broker process with a new one in another slot. The other arguments are as in `scale`."""
         return await self.scale(replace=[(layer, slot)], strategy=strategy, wait=wait, timeout_s=timeout_s)
+
+    async def drain(
+        self,
+        node: str,
+        *,
+        wait: bool = True,
+        timeout_s: float | None = None,
+        progress: Callable[[Document], None] = lambda machine: None,
+    ) -> list[Document]:
+        """Move the slices, clients, spares and coordinator off a machine. The call is safe to repeat.
+
+        Args:
+            node: The machine's IP address or Ray node id.
+            wait: Whether to wait until nothing of the cluster runs on the machine, or the drain is undone.
+            timeout_s: How long to wait.
+            progress: Called while waiting, with each new state of a Ray node that is still being drained.
+
+        Returns:
+            A dict for each Ray node with that address, with its `node` id, `name`, the `slices` and number of `clients`
+                left, what the drain is `waiting_for`, and the `state`: draining, drained, gone or in service.
+
+        Raises:
+            KittiwakeError: The drain was refused, or the timeout expired. A timeout does not stop the drain.
+        """
+        machines: list[Document] = (await self._request("drain", {"action": "start", "node": node}))["machines"]
+        names = {one["node"]: one["name"] for one in machines}
+        reported: list[Document] = []
+        try:
+            async with asyncio.timeout(timeout_s):
+                while wait and (draining := [one for one in machines if one["state"] == "draining"]):
+                    for one in draining:
+                        if one not in reported:
+                            progress(one)
+                    reported = draining
+                    machines = [one | {"name": names[one["node"]]} for one in await self._drain_progress([*names])]
+        except TimeoutError as error:
+            waiting = reported[0]["waiting_for"]
+            raise KittiwakeError(f"the drain of {node} is still waiting for {waiting} after {timeout_s:g} s") from error
+        return machines
+
+    async def _drain_progress(self, nodes: list[str]) -> list[Document]:
+        """Ask for the progress of drains after a pause, and keep asking while the coordinator changes."""
+        deadline_s = asyncio.get_running_loop().time() + TAKEOVER_S
+        while True:
+            await asyncio.sleep(DRAIN_POLL_S)
+            try:
+                return list((await self._request("drain", {"action": "progress", "nodes": nodes}))["machines"])
+            except KittiwakeError:
+                if asyncio.get_running_loop().time() > deadline_s:
+                    raise
+
+    async def undrain(self, node: str) -> list[Document]:
+        """Put a machine back in service, and return its state as `drain` does. Slices that are moving finish first."""
+        return list((await self._request("drain", {"action": "undo", "node": node}))["machines"])
 
     async def plan(
         self,

@@ -20,8 +20,9 @@ from actors.runtime.start import start_coordinator
 from actors.storage.lease import Candidate
 from actors.storage.session_stores import delete_sessions
 from actors.storage.waiting import StoreWait
+from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
-from actors.supervision.processes import actor_options, cores_of_nodes, leave, list_nodes
+from actors.supervision.processes import actor_options, leave, list_nodes
 from actors.supervision.roles import RoleActor
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
@@ -34,6 +35,7 @@ from cluster.messages import Peer
 if TYPE_CHECKING:
     from actors.cluster_services import ClusterServices
     from actors.supervision.autoscaling import Autoscaling
+    from actors.supervision.growing import Growth
 
 GOODBYE_S = 1.0
 """How long to wait for connection points to acknowledge the shutdown notice."""
@@ -81,6 +83,7 @@ class ActiveCoordinator:
         """The standby coordinator, while one is ready to take over."""
         self._services: ClusterServices | None = None
         self._tasks: list[asyncio.Task[None]] = []
+        self._growth: Growth | None = None
 
     async def begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
         """Listen for broker processes, start them or adopt the running ones, and return the listening address.
@@ -126,6 +129,7 @@ class ActiveCoordinator:
         )
         if not self._own:
             self._nodes.begin(self._shell.dispatch, self._machine.spares_wanted)
+            self._run(follow_drains(self._machine.drains, count_actors, self.hand_over, always=settings.ray.grow))
         if autoscaling is not None:
             autoscaling.begin(self._shell)
         if running_on:
@@ -176,9 +180,11 @@ class ActiveCoordinator:
         if self._policy is None:
             return None
         from actors.supervision.autoscaling import Autoscaling
+        from actors.supervision.growing import Growth
         from autoscaler.policy import ScalingPolicy
 
         policy = msgspec.json.decode(self._policy, type=ScalingPolicy)
+        self._growth = Growth(self._machine, self._settings, policy) if self._settings.ray.grow else None
         return Autoscaling(
             self._machine,
             policy,
@@ -186,6 +192,7 @@ class ActiveCoordinator:
             placeable=self._free_slices,
             cores=self._cores,
             store=self._store,
+            growth=self._growth,
         )
 
     def _standby_actors(self) -> StandbyActors:
@@ -223,22 +230,17 @@ class ActiveCoordinator:
         return self._succession.hand_over()
 
     def _free_slices(self) -> int | None:
-        """Return how many more broker processes fit on the Ray cluster. Blocking.
-
-        Returns None if Kittiwake started Ray itself. Spares count as available. Free CPUs are summed over all nodes, so
-        fragmentation can make this an overestimate.
-        """
-        if self._own:
-            return None
-        resources: Any = ray.available_resources  # untyped
-        free: float = resources().get("CPU", 0.0)
-        return len(self._spares) + int(free / self._settings.ray.cpus_per_role + 1e-6)
+        """Return how many more slices fit on the machines in service, or None if Kittiwake started Ray itself."""
+        return None if self._own else sum(max(one.free, 0) for one in self._machine.machines.eligible())
 
     def _cores(self) -> dict[str, float]:
-        """Return the core count of each Ray node by address, or of this machine if we started Ray. Blocking."""
+        """Return the core count of each machine in service by address, or of this machine if we started Ray."""
         if self._own:
             return {self.process.host: float(available_cores())}
-        return cores_of_nodes()
+        cores: dict[str, float] = {}
+        for one in self._machine.machines.eligible():
+            cores[one.address] = cores.get(one.address, 0.0) + one.node.cpus
+        return cores
 
     def status(self) -> dict[str, Any]:
         """Return the cluster's status document.
@@ -266,3 +268,5 @@ class ActiveCoordinator:
         await self._supervisor.close(self._machine.processes())
         await self._shell.stop()
         await self._succession.release()
+        if self._growth is not None:
+            await self._growth.withdraw()

@@ -25,8 +25,9 @@ from actors.storage.store import AutoscalerFile, AutoscalerStore
 from autoscaler.controller import MODES, Controller, Memory, ResizeRequest
 from autoscaler.decider import Decider
 from autoscaler.decision_metrics import DecisionMetrics
-from autoscaler.explain import document
+from autoscaler.explain import document, nodes_document
 from autoscaler.inputs.observer import Observer
+from autoscaler.inputs.signals import Signals
 from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
 from autoscaler.stages.forecast import PolicyForecast
@@ -40,6 +41,7 @@ from cluster.metrics.series import Series, autoscaler_series
 if TYPE_CHECKING:
     from actors.runtime.shell import Shell
     from actors.storage.recording import Recorder
+    from actors.supervision.growing import Growth
 
 RETRY_S = 10.0
 SIGNALS = "signals"
@@ -54,8 +56,9 @@ class Autoscaling:
 
     Args:
         store: Keeps the autoscaler's state. None uses a file in `directory`.
-        placeable: Returns how many more slices fit, or None for no limit. Called in a thread, so it may block.
-        cores: Returns each node's core count by address, or None if unknown. Also called in a thread.
+        placeable: Returns how many more slices fit, or None for no limit.
+        cores: Returns each node's core count by address, or None if unknown.
+        growth: Requests and releases nodes, if `ray.grow` is set. It then decides how many more slices fit.
     """
 
     def __init__(
@@ -68,6 +71,7 @@ class Autoscaling:
         cores: Callable[[], Mapping[str, float] | None] = lambda: None,
         record: bool = True,
         store: AutoscalerStore | None = None,
+        growth: Growth | None = None,
     ) -> None:
         self._machine = machine
         self._policy = policy
@@ -76,9 +80,7 @@ class Autoscaling:
         self._placeable = placeable
         self._count_cores = cores
         self._record = record
-        self._free_slices: int | None = None
-        self._cores: Mapping[str, float] | None = None
-        self._asking: asyncio.Task[None] | None = None
+        self._growth = growth
         self._observer = Observer(round(policy.metrics_interval_s * 1000))
         self._memory = read_memory(self._store)
         self._decision_metrics = DecisionMetrics()
@@ -99,9 +101,8 @@ class Autoscaling:
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def close(self) -> None:
-        for task in (self._task, self._asking):
-            if task is not None:
-                task.cancel()
+        if self._task is not None:
+            self._task.cancel()
         if not self._closed:
             self._closed = True
             self._files.submit(self._close_recorder)
@@ -130,10 +131,12 @@ class Autoscaling:
 
     def _tick(self, now_s: float) -> None:
         if self._machine.state is not State.SERVING:
+            if self._machine.state is State.GATHERING:  # the first slices may need more nodes
+                self._plan_nodes(now_s, Signals(interval_s=self._policy.metrics_interval_s, epoch=0, sizes={}))
             return
-        if self._asking is None or self._asking.done():
-            self._asking = asyncio.get_running_loop().create_task(self._refresh_capacity())
-        signals = self._observer.signals(self._machine.observed(), placeable=self._free_slices, cores=self._cores)
+        growth = self._growth
+        placeable = self._placeable() if growth is None else growth.planner.placeable(growth.fleet())
+        signals = self._observer.signals(self._machine.observed(), placeable=placeable, cores=self._count_cores())
         if self._record:
             self._files.submit(self._recorded, now_s, signals)
         self._follow()
@@ -146,6 +149,12 @@ class Autoscaling:
             self._log_decision()
         if self._controller.memory() != self._memory:
             self._save_state()
+        self._plan_nodes(now_s, signals)
+
+    def _plan_nodes(self, now_s: float, signals: Signals) -> None:
+        if self._growth is not None:
+            acting = self._controller.mode == "auto" and not self._controller.paused
+            self._growth.tick(now_s, signals, self._controller.last, self._ask, acting=acting)
 
     def _log_decision(self) -> None:
         """Log the warnings and recommendations in the autoscaler's latest decision."""
@@ -157,16 +166,20 @@ class Autoscaling:
                 if one.layer in entry.decision.targets:
                     log.warning("the autoscaler advises %s: %s", one.change, one.why)
 
-    def _request(self, resizing: ResizeRequest) -> None:
+    def _ask(self, command: str, arguments: dict[str, Any]) -> Answer:
         assert self._shell is not None, "begun"
         answer = Answer(b"", "the coordinator failed")
 
         def ask() -> list[Instruction]:
             nonlocal answer
-            answer, instructions = self._machine.ask(OperatorRequest("scale", msgspec.json.encode(resizing.arguments)))
+            answer, instructions = self._machine.ask(OperatorRequest(command, msgspec.json.encode(arguments)))
             return instructions
 
         self._shell.act(ask)
+        return answer
+
+    def _request(self, resizing: ResizeRequest) -> None:
+        answer = self._ask("scale", resizing.arguments)
         if answer.error:
             log.warning(
                 "the coordinator refuses %s, which the autoscaler has asked for: %s", resizing.arguments, answer.error
@@ -193,15 +206,11 @@ class Autoscaling:
             self._controller.ended(operation.state, operation.reason)
         self._operation = None
 
-    async def _refresh_capacity(self) -> None:
-        with contextlib.suppress(Exception):  # if Ray is briefly unavailable, keep the last known values
-            self._free_slices = await asyncio.to_thread(self._placeable)
-            self._cores = await asyncio.to_thread(self._count_cores)
-
     def _new(self) -> Controller:
         policy = self._policy
         forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
-        return Controller(Decider(policy, FittedCapacity(policy.capacity.known), forecast), self._memory)
+        decider = Decider(policy, FittedCapacity(policy.capacity.known), forecast, grow=self._growth is not None)
+        return Controller(decider, self._memory)
 
     # Files -------------------------------------------------------------------------------------------------------
 
@@ -246,7 +255,10 @@ class Autoscaling:
         count = arguments.get("count", SHOWN)
         if not isinstance(count, int) or isinstance(count, bool) or count < 0:
             raise KittiwakeError(f"count: {count!r} is not a whole number from 0 on")
-        return {**document(self._controller, count, self._policy.timezone), "trouble": self._trouble}
+        explained = {**document(self._controller, count, self._policy.timezone), "trouble": self._trouble}
+        if self._growth is not None:
+            explained["nodes"] = nodes_document(self._growth.planner, count, self._growth.trouble)
+        return explained
 
 
 def read_memory(store: AutoscalerStore) -> Memory:

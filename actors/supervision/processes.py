@@ -116,15 +116,6 @@ def node_id() -> str:
     return identity
 
 
-def cores_of_nodes() -> dict[str, float]:
-    """Return the CPU count that Ray reports for each live node, by address. Blocking."""
-    cores: dict[str, float] = {}
-    for node in _nodes_up():
-        address = node["NodeManagerAddress"]
-        cores[address] = cores.get(address, 0.0) + node["Resources"].get("CPU", 0.0)
-    return cores
-
-
 def list_nodes(cpus_per_role: float) -> list[Node]:
     """Return the live Ray nodes, without probe results. Blocking."""
     from ray._private.state import available_resources_per_node

@@ -24,6 +24,7 @@
     scaling            the `scale`, `plan` and `abort` requests
     repairs            restores the matcher grid after a failover
     balancing          moves slices to a machine that was added or has come back
+    drains             moves everything off a machine
     recoveries         replaces dead slices
     arrivals           handles slices that join
     watcher            detects failures and timeouts

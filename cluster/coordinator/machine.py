@@ -32,6 +32,7 @@ from cluster.coordinator.arrivals import Arrivals
 from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
+from cluster.coordinator.drains import Drains
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.logins import Logins
 from cluster.coordinator.measures import ClusterMeasures
@@ -50,6 +51,7 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.stored_state import Operation, StoredState
+from cluster.coordinator.target import COPIES, sizes_in, slices_in
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
@@ -141,9 +143,10 @@ class Coordinator:
         arrivals = self._arrivals = Arrivals(shared, config, roster, steps, recoveries)
         self._watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
+        self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
-        self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions)
+        self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions, self.drains)
         self._cold = cold
         self.environment: dict[str, object] = {}
         """Facts about the store, Ray and the web process, which the caller provides for the status document."""
@@ -171,6 +174,21 @@ class Coordinator:
     def spares_wanted(self) -> dict[str, int]:
         """Return the number of spare processes that each machine should keep, by Ray node id."""
         return self._placement.spares_wanted()
+
+    def spares_on(self, machines: int) -> int:
+        """Return the total number of spare processes that the cluster would keep on this many machines."""
+        return self._placement.spares_on(machines, self.slices_wanted)
+
+    @property
+    def slices_wanted(self) -> int:
+        """The number of slices that the cluster has when scaling and repairs have ended."""
+        stored = self._shared.stored
+        if not stored.wanted:
+            return len(self._shared.records)
+        sizes = stored.drain_sizes or sizes_in(stored.target)
+        if stored.repair is not None:
+            sizes = sizes | {"matchers": stored.repair[0], COPIES: stored.repair[1]}
+        return slices_in(sizes)
 
     def start(self) -> list[Instruction]:
         """Return the initial instructions, which start any broker processes that are not already running."""
@@ -210,6 +228,7 @@ class Coordinator:
                 if shared.state is not State.STOPPING:
                     self._roster.move_starts()
                 self._repairs.advance()
+                self.drains.tick()
                 if self._balancing is not None:
                     self._balancing.tick()
                 self._conditions.tick()
@@ -291,6 +310,7 @@ class Coordinator:
     def status(self) -> dict[str, object]:
         """Return the cluster's status as a JSON document with one row per broker process."""
         document = self._status.document(self.process, self.metrics_address) | {"users": self._users.state()}
+        document["drains"] = self.drains.all_progress()
         return document | {"environment": self.environment} if self.environment else document
 
     def observed(self) -> Observed:

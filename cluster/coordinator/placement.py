@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.coordinator.nodes import Machine
+from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER, Peer
 
@@ -58,18 +59,33 @@ class Placement:
             former: The machine of each slot's previous process. A connection point stays there if it can, because
                 clients without a load balancer know only that address.
         """
-        usable = self._machines.usable()
-        if not usable:
+        usable, drained = self._machines.usable(), self.last_resort()
+        if not usable and not drained:
             return {}
         layout = {peer: node for peer, node in self._layout().items() if peer not in peers}
         partitions = self._partitions()
         for peer in _in_placing_order(peers):
             home = former.get(peer) if peer.layer == CONNECTION_POINT else None
-            machine = min(usable, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, partitions), home))
+            fits = any(one.free > 0 or one.id == home for one in usable)
+            choices = usable if fits else [one for one in drained if one.free > 0] or usable or drained
+            machine = min(choices, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, partitions), home))
             layout[peer] = machine.id
             machine.spares = max(machine.spares - 1, 0)
             machine.free -= 1
         return {peer: layout[peer] for peer in peers}
+
+    def last_resort(self) -> list[Machine]:
+        """Return the drained machines that may take a slice that fits nowhere else, because service is interrupted."""
+        shared = self._shared
+        if shared.state is State.SERVING and shared.recovery is None:
+            return []
+        machines = self._machines
+        if (
+            any(not one.is_silent and not machines.is_draining(one) for one in machines.workers())
+            and not machines.usable()
+        ):
+            return []  # the machines in service have only missed a probe
+        return [one for one in machines.workers() if machines.is_draining(one) and not machines.is_down(one.id)]
 
     def _rank(self, machine: Machine, crowding: Crowding, home: str | None) -> tuple[int, ...]:
         """Return the sort key by which the best machine for a slice comes first."""
@@ -122,6 +138,12 @@ class Placement:
             most = max(counts[other] for other in nodes if other != node)
             wanted[node] = max(wanted[node], math.ceil(most / (len(nodes) - 1)), 1)
         return wanted
+
+    def spares_on(self, machines: int, slices: int) -> int:
+        """Return the total of `spares_wanted` if this many slices are spread evenly over this many machines."""
+        if not self._has_store or machines < 2:
+            return self._spares
+        return max(self._spares, machines * math.ceil(math.ceil(slices / machines) / (machines - 1)))
 
     def misplaced(self) -> Peer | None:
         """Return a slice whose replacement would spread the cluster more evenly, or None if there is none.

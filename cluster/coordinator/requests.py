@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from cluster.coordinator.conditions import ConditionKeeper
+from cluster.coordinator.drains import Drains
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.scaling import ScaleRequests
@@ -37,6 +38,7 @@ class OperatorRequests:
         queries: Queries,
         users: UserDistribution,
         conditions: ConditionKeeper,
+        drains: Drains,
     ) -> None:
         self._shared = shared
         self._operations = operations
@@ -44,6 +46,7 @@ class OperatorRequests:
         self._queries = queries
         self._users = users
         self._conditions = conditions
+        self._drains = drains
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
         """Return the reply to a request, without waiting for any operation that the request starts."""
@@ -52,10 +55,14 @@ class OperatorRequests:
             match request.command:
                 case "scale":
                     document: Any = self._scaling.scale(arguments)
+                    self._drains.resized(arguments)
                 case "plan":
                     document = self._scaling.plan(arguments)
                 case "abort":
                     document = self._scaling.abort()
+                    self._drains.aborted()
+                case "drain":
+                    document = self._drains.answer(arguments)
                 case "autoscaler":
                     if autoscaler is None:
                         raise TargetError("this cluster has no autoscaler: its configuration names no policy")

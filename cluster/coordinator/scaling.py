@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
@@ -11,7 +12,7 @@ from cluster.coordinator.operations import Operations
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
-from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target
+from cluster.coordinator.target import COPIES, PLURALS, Target, TargetError, slots_of, wanted_target, without
 from cluster.coordinator.waves import Waves
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, DATA_LAYERS, MATCHER, Peer
 from cluster.view import KEY_GROUPS, View
@@ -48,14 +49,24 @@ class ScaleRequests:
 
     def scale(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Start a scaling operation, and return its number and the slots that each layer will have."""
-        wanted, strategy = self._target(arguments)
+        return self._begin(*self._target(arguments), names_matchers=_names_matchers(arguments))
+
+    def evacuate(self, peers: Collection[Peer], sizes: Mapping[str, int]) -> None:
+        """Start an operation that removes these slices, and adds as many as the layers need to have these sizes."""
+        shared = self._shared
+        wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
+        self._check_ports(wanted.slots[CONNECTION_POINT])
+        strategy = shared.settings.strategy
+        self._begin(wanted, "waves" if strategy == "stop_swap" else strategy, names_matchers=True)
+
+    def _begin(self, wanted: Target, strategy: str, *, names_matchers: bool) -> dict[str, Any]:
         shared = self._shared
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
         if lost:
             raise TargetError(f"lost: {', '.join(lost)}; retry scaling after the recovery")
         owners = shared.in_force.owners
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
-        if shared.stored.repair is not None and _names_matchers(arguments):
+        if shared.stored.repair is not None and names_matchers:
             shared.stored.repair = wanted.shape
         operation = self._operations.begin(wanted, strategy, minimum)
         self._waves.begin()

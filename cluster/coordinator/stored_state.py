@@ -53,7 +53,11 @@ class StoredState(msgspec.Struct, array_like=True):
     placed: dict[int, str] = {}
     """The Ray node id of each slice's process, by incarnation."""
     draining: list[str] = []
-    """The IP addresses or Ray node ids of the machines on which no process may start."""
+    """The Ray node ids of the machines on which no process may start."""
+    released: list[str] = []
+    """The entries of `draining` that the autoscaler has requested."""
+    drain_sizes: dict[str, int] = {}
+    """The layer sizes that a drain must end with, keyed like the arguments of `scale`; empty while no slices move."""
 
     @property
     def target(self) -> Target:

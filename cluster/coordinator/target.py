@@ -68,6 +68,28 @@ def target_of(view: View) -> Target:
     return Target(slots_of(view), grid)
 
 
+def sizes_in(target: Target) -> dict[str, int]:
+    """Return the size of each layer in a scaling target, keyed like the arguments of `scale`."""
+    sizes = {name: len(target.slots[layer]) for name, layer in PLURALS.items()}
+    sizes["matchers"], sizes[COPIES] = target.shape
+    return sizes
+
+
+def slices_in(sizes: Mapping[str, int]) -> int:
+    """Return the total number of slices for layer sizes that are keyed like the arguments of `scale`."""
+    return sum(sizes[name] for name in PLURALS) + sizes["matchers"] * (sizes[COPIES] - 1)
+
+
+def without(target: Target, peers: Collection[Peer]) -> Target:
+    """Return the scaling target with these slices removed. A layer or a copy of the matchers may become empty."""
+
+    def rest(layer: str, slots: Sequence[int]) -> list[int]:
+        return [slot for slot in slots if Peer(layer, slot) not in peers]
+
+    slots = {layer: rest(layer, slots) for layer, slots in target.slots.items()}
+    return Target(slots, [rest(MATCHER, copy) for copy in target.grid])
+
+
 def wanted_target(
     present: Target, counts: Mapping[str, object], replaced: Sequence[Sequence[object]], taken: Collection[Peer]
 ) -> Target:
@@ -80,8 +102,7 @@ def wanted_target(
         replaced: The slices to replace, such as `["matcher", 2]`.
         taken: Slots outside `present` that are not free.
     """
-    sizes = {name: len(present.slots[layer]) for name, layer in PLURALS.items()}
-    sizes["matchers"], sizes[COPIES] = present.shape
+    sizes = sizes_in(present)
     for name, count in counts.items():
         if name not in sizes:
             raise TargetError(f"unknown layer {name!r}; expected one of {', '.join(sizes)}")

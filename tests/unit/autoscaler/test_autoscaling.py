@@ -82,15 +82,9 @@ class Desk:
 
     def tick(self, times: int = 1) -> None:
         """Advance time by this many evaluation intervals."""
-
-        async def ticks() -> None:
-            for _ in range(times):
-                self.now += 1
-                self.autoscaling._tick(self.now)
-                assert self.autoscaling._asking is not None
-                await self.autoscaling._asking
-
-        asyncio.run(ticks())
+        for _ in range(times):
+            self.now += 1
+            self.autoscaling._tick(self.now)
 
     def sizes(self) -> int:
         """Return the number of matchers."""

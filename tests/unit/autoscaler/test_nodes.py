@@ -30,6 +30,7 @@ class Cloud:
             self.add()
         self.matchers, self.load, self.now_s, self.booting_s = 1, 0.5, 0.0, 0
         self.demand = Demand(0)
+        self.spares = lambda nodes: 0
         self.instructions = []
 
     def add(self, **parts):
@@ -43,6 +44,10 @@ class Cloud:
     @property
     def serving(self):
         return [node for node in self.nodes.values() if not node.drain]
+
+    @property
+    def fleet(self):
+        return Fleet(tuple(self.nodes.values()), self.matchers + OTHERS, self.spares)
 
     def run(self, seconds, load=None):
         self.load = self.load if load is None else load
@@ -66,21 +71,20 @@ class Cloud:
                 del self.nodes[node.id]
 
     def tick(self):
-        serving, processes = self.serving, self.matchers + OTHERS
+        serving = self.serving
         busy = min(self.load / len(serving), self.cores)
         signals = seen(
             {"matcher": self.matchers},
             busy={"matcher": min(1.0, self.load / self.matchers)},
-            placeable=max(0, sum(node.capacity - node.foreign for node in serving) - processes),
+            placeable=self.planner.placeable(self.fleet),
             cores=self.cores * len(serving),
             nodes=tuple(NodeSignals(host=node.id, cores=self.cores, busy=busy, slices=busy) for node in serving),
         )
         for request in self.controller.tick(self.now_s, signals):
             self.matchers = request.sizes["matcher"]
             self.controller.ended("done")
-        fleet = Fleet(tuple(self.nodes.values()), self.matchers + OTHERS)
         acting = self.controller.mode == "auto" and not self.controller.paused
-        for one in self.planner.tick(self.now_s, signals, fleet, self.controller.last, acting=acting):
+        for one in self.planner.tick(self.now_s, signals, self.fleet, self.controller.last, acting=acting):
             self.instructions.append(one)
             match one:
                 case Demand():
@@ -102,7 +106,7 @@ def test_a_node_is_requested_first_and_the_layer_grows_when_the_node_is_there(re
     cloud = Cloud(require_placeable=require_placeable).run(5).run(4, load=2)
     assert (len(cloud.nodes), cloud.matchers) == (1, 2)
     assert cloud.demand == Demand(8)
-    assert "request: the nodes hold 6 processes, and 8 are needed (6 processes + 2 waiting)" in cloud.explained()
+    assert "request: the nodes hold 6 processes, and 8 are needed (6 running + 2 waiting)" in cloud.explained()
     cloud.run(100)
     assert (cloud.started, cloud.matchers) == (2, 4)
     assert cloud.demand == Demand(7), "just enough for Ray to keep both nodes"
@@ -142,6 +146,19 @@ def test_with_a_store_any_one_node_can_be_lost():
     assert len(cloud.run(300, load=0.4).nodes) == 2
 
 
+def test_growth_does_not_use_up_the_reserve():
+    cloud = Cloud(nodes=2, most=2, reserve=True).run(30, load=2)
+    assert cloud.matchers == 2
+    assert "(6 running + 2 waiting + 6 to survive the loss of a node)" in cloud.explained()
+
+
+def test_no_node_is_released_if_fewer_nodes_would_need_more_spares_than_fit():
+    cloud = Cloud(nodes=2)
+    cloud.spares = {1: 3, 2: 0}.get
+    assert cloud.run(100).of(Release) == []
+    assert "9 are needed (5 running + 3 spare + 1 to grow)" in cloud.explained()
+
+
 def test_a_node_that_ray_never_adds_is_reported_and_stays_requested():
     cloud = Cloud(most=1).run(RAY_TIMEOUT_S + 10, load=2)
     assert "overdue: Ray has added no node for" in cloud.explained()
@@ -169,7 +186,7 @@ def test_a_node_that_an_operator_drained_stays_drained_and_does_not_count():
 
 def test_the_head_and_nodes_with_other_programs_are_never_drained():
     cloud = Cloud(nodes=3)
-    cloud.change("n1", head=True)
+    cloud.change("n1", pinned=True)
     cloud.change("n2", foreign=1)
     assert cloud.run(200).of(Release) == [Release("n3")]
 

@@ -99,7 +99,7 @@ def test_a_new_slice_avoids_a_machine_that_cannot_take_it(why):
     site.names.append("c")
     site.pass_ms(50)
     if why == "draining":
-        site.machine._shared.stored.draining = ["ip-c"]
+        site.machine._shared.stored.draining = ["c"]
     else:
         (site.full if why == "full" else site.cut).add("c")
     site.pass_ms(1100)
@@ -194,13 +194,12 @@ def test_a_failed_start_is_retried_on_another_machine():
 def test_a_start_waits_until_a_machine_is_usable():
     site = Site("a")
     site.machine._shared.stored.draining = ["a"]
-    site.die(CP0)
+    site.ask("scale", connection_points=3)
     site.run_ms(1000)
     assert not site.taken(Spawn)
     site.names.append("b")
     site.run_ms(250)
-    assert site.machine.calm
-    assert site.on("b") == [CP0]
+    assert Peer(CONNECTION_POINT, 2) in site.on("b")
 
 
 @pytest.mark.parametrize("lost", "bcd")

@@ -10,8 +10,6 @@ import pytest
 
 from actors.runtime import node
 from actors.runtime.node import available_cores, busy_cores, waited_for_core_ns
-from actors.supervision import processes
-from actors.supervision.processes import cores_of_nodes
 from tests.unit.control import Control, layers
 
 TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
@@ -75,20 +73,6 @@ def test_this_machine_says_it() -> None:
     second = busy_cores()
     assert second is not None
     assert second[0] >= first[0] > 0
-
-
-def test_cores_by_address_are_those_of_the_nodes_that_are_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two of Ray's nodes may be on one machine."""
-    rows: list[tuple[str, bool, dict[str, float]]] = [
-        ("10.0.0.1", True, {"CPU": 4.0, "memory": 1e9}),
-        ("10.0.0.2", False, {"CPU": 8.0}),
-        ("10.0.0.3", True, {"CPU": 2.0}),
-        ("10.0.0.3", True, {"CPU": 3.0}),
-        ("10.0.0.4", True, {}),
-    ]
-    nodes = [{"NodeManagerAddress": one, "Alive": alive, "Resources": given} for one, alive, given in rows]
-    monkeypatch.setattr(processes.ray, "nodes", lambda: nodes)
-    assert cores_of_nodes() == {"10.0.0.1": 4.0, "10.0.0.3": 5.0, "10.0.0.4": 0.0}
 
 
 def test_the_coordinator_knows_the_host_of_each_slice() -> None:

@@ -1,0 +1,79 @@
+"""`kittiwake drain`: move everything off a machine, or put the machine back in service."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import click
+
+from actors.commands.failures import Interrupted
+from actors.commands.options import cluster_option, json_option, plural
+from actors.commands.scale import ask
+
+
+@click.command(short_help="Move everything off a machine.")
+@click.argument("node")
+@cluster_option
+@click.option("--undo", is_flag=True, help="Put the machine back in service.")
+@click.option("--no-wait", is_flag=True, help="Return without waiting for the drain to finish.")
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=click.FloatRange(0, min_open=True),
+    metavar="SECONDS",
+    help="Stop waiting after this time. The drain continues. Default: no limit.",
+)
+@json_option
+@click.pass_context
+def drain(
+    ctx: click.Context,
+    node: str,
+    config_path: str | None,
+    undo: bool,
+    no_wait: bool,
+    timeout_s: float | None,
+    as_json: bool,
+) -> None:
+    """Move the slices, clients, spares and coordinator off the machine NODE, so that it can be switched off.
+
+    NODE is an IP address, as in `kittiwake status`, or a Ray node id. No message is lost. The machine stays out of
+    service until its Ray node is restarted or the drain is undone.
+
+    Ctrl-C only stops waiting. Exit code 0 once nothing of the cluster runs on the machine; 1 if the drain is refused,
+    is undone meanwhile, or exceeds --timeout.
+
+    \b
+    kittiwake drain 10.0.0.12
+    kittiwake drain 10.0.0.12 --undo
+    """
+
+    def report(machine: dict[str, Any]) -> None:
+        click.echo(f"kittiwake: {describe(machine)}", err=True)
+
+    if undo:
+        machines = ask(config_path, lambda admin: admin.undrain(node))
+    else:
+        try:
+            machines = ask(
+                config_path, lambda admin: admin.drain(node, wait=not no_wait, timeout_s=timeout_s, progress=report)
+            )
+        except Interrupted:
+            click.echo(f"kittiwake: the drain continues; `kittiwake drain {node} --undo` ends it", err=True)
+            raise
+    click.echo(json.dumps(machines, indent=2) if as_json else "\n".join(map(describe, machines)))
+    ctx.exit(1 if not undo and any(machine["state"] == "in service" for machine in machines) else 0)
+
+
+def describe(machine: dict[str, Any]) -> str:
+    """Format the progress of a machine's drain as one line."""
+    name = machine["name"]
+    match machine["state"]:
+        case "drained":
+            return f"{name} is drained and can be switched off"
+        case "gone":
+            return f"{name} has left the Ray cluster, and its slices run elsewhere"
+        case "in service":
+            return f"{name} is back in service"
+    left = f"{plural(len(machine['slices']), 'slice')} and {plural(machine['clients'], 'client')} left"
+    return f"draining {name}: {left}; waiting for {machine['waiting_for']}"
