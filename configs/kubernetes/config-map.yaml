@@ -1,0 +1,67 @@
+# The cluster's configuration and scaling policy. Every pod mounts them in /etc/kittiwake, beside the Secrets' files.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kittiwake
+data:
+  cluster.yaml: |
+    name: kittiwake
+    data_directory: /var/lib/kittiwake/data   # local to each pod; the state is in the store
+    autoscaler: autoscaler.yaml
+    users: users.yaml                         # kept in the store; change it with `kittiwake user`
+
+    layers:
+      connection_points: 3                    # one for each worker, so that every worker is ready
+      access_points: 2
+      matchers: 1
+      matcher_copies: 2
+      exit_points: 2
+
+    store:
+      url: postgresql://kittiwake@postgres-rw/kittiwake?sslmode=verify-full&sslrootcert=/etc/kittiwake/store-ca.pem
+      password_file: store.secret
+
+    client_port:
+      host: 0.0.0.0
+      port: 7400
+      advertise: broker.city.example:7400     # the Service's public name
+      ready_port: 7401
+      tls: {certificate: server.pem, key: server.key}
+
+    mqtt:
+      port: 8883
+
+    lanes:
+      ports: 7500-7599
+      tls: {ca: lanes-ca.pem, certificate: lanes.pem, key: lanes.key}
+
+    ray:
+      address: auto
+      grow: true
+      cpus_per_role: 0.25                     # 16 processes fit on a worker, including the spares
+      spares: 1
+
+    # output:                                 # add the S3 credentials to the workers' environment
+    #   path: s3://city/matched
+  autoscaler.yaml: |
+    apiVersion: kittiwake/v1
+    kind: ScalingPolicy
+    metadata:
+      name: kubernetes
+    layers:
+      connection_point:
+        min_replicas: 3
+        max_replicas: 8
+        triggers: [{type: utilization, target: 0.6}]
+      access_point:
+        min_replicas: 2
+        max_replicas: 8
+        triggers: [{type: utilization, target: 0.6}]
+      matcher:
+        min_replicas: 2
+        max_replicas: 16
+        triggers: [{type: utilization, target: 0.6}]
+      exit_point:
+        min_replicas: 2
+        max_replicas: 8
+        triggers: [{type: utilization, target: 0.6}]

@@ -1,0 +1,12 @@
+# `kubectl drain` leaves two workers ready for clients. Kubernetes cannot count the replicas of a RayCluster, so the
+# budget must be a number in minAvailable; maxUnavailable and percentages do not work.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kittiwake
+spec:
+  minAvailable: 2
+  selector:
+    matchLabels:
+      ray.io/cluster: kittiwake
+      ray.io/node-type: worker

@@ -1,0 +1,9 @@
+# `kubectl apply -k configs/kubernetes` creates everything but the Secrets. See docs/how-to/kubernetes.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources:
+  - config-map.yaml
+  - ray-cluster.yaml
+  - service.yaml
+  - disruption-budget.yaml
+  - job.yaml

@@ -1,0 +1,14 @@
+# The one address for all clients. Point the name in `client_port.advertise` at it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kittiwake
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local        # keeps the clients' addresses, by which failed logins are limited
+  selector:
+    ray.io/cluster: kittiwake
+    ray.io/node-type: worker
+  ports:
+    - {name: sdk, port: 7400, targetPort: sdk}
+    - {name: mqtt, port: 8883, targetPort: mqtt}

@@ -1,0 +1,120 @@
+"""The manifests in configs/kubernetes fit their schemas, each other, and Kittiwake's own settings and commands."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import tomllib
+from pathlib import Path
+
+import click
+import jsonschema
+import kubernetes_validate
+import pytest
+import yaml
+
+from actors.cli import main
+from autoscaler.policy_file import load_policy
+from cluster.config import load_config
+from tests.manual import ROOT, page
+
+FOLDER = ROOT / "configs" / "kubernetes"
+CONTAINERFILE = ROOT / "configs" / "Containerfile"
+KUBERNETES = "1.33"
+CRD = os.environ.get("KITTIWAKE_KUBERAY_CRD")
+FILES = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())["resources"]
+MANIFESTS = {one["kind"]: one for one in (yaml.safe_load((FOLDER / name).read_text()) for name in FILES)}
+RAY = MANIFESTS["RayCluster"]["spec"]
+(WORKERS,) = RAY["workerGroupSpecs"]
+HEAD_POD, WORKER_POD = RAY["headGroupSpec"]["template"]["spec"], WORKERS["template"]["spec"]
+(WORKER,) = WORKER_POD["containers"]
+(JOB,) = MANIFESTS["Job"]["spec"]["template"]["spec"]["containers"]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+
+
+@pytest.fixture
+def config(tmp_path):
+    for name, text in MANIFESTS["ConfigMap"]["data"].items():
+        (tmp_path / name).write_text(text)
+    return load_config(tmp_path / "cluster.yaml")
+
+
+def test_every_manifest_is_applied():
+    assert sorted([*FILES, "kustomization.yaml"]) == sorted(path.name for path in FOLDER.iterdir())
+
+
+def test_the_manifests_and_pods_fit_the_schemas_of_kubernetes():
+    pods = [{"apiVersion": "v1", "kind": "Pod", "spec": spec} for spec in (HEAD_POD, WORKER_POD)]
+    for one in (*pods, *(one for kind, one in MANIFESTS.items() if kind != "RayCluster")):
+        kubernetes_validate.validate(one, KUBERNETES, strict=True)
+    with pytest.raises(kubernetes_validate.ValidationError):
+        kubernetes_validate.validate(pods[0] | {"spec": HEAD_POD | {"volume": []}}, KUBERNETES, strict=True)
+
+
+def closed(schema):
+    """Return the schema with unknown keys forbidden. Kubernetes would drop or refuse them."""
+    if not isinstance(schema, dict):
+        return schema
+    found = {key: closed(value) for key, value in schema.items()}
+    if schema.get("type") == "object" and "properties" in schema:
+        found.setdefault("additionalProperties", False)
+    return found
+
+
+@pytest.mark.skipif(CRD is None, reason="set KITTIWAKE_KUBERAY_CRD to the path of KubeRay's ray.io_rayclusters.yaml")
+def test_the_ray_cluster_fits_the_schema_of_kuberay():
+    versions = yaml.load(Path(CRD).read_text(), yaml.CSafeLoader)["spec"]["versions"]
+    (schema,) = (closed(one["schema"]["openAPIV3Schema"]) for one in versions if one["name"] == "v1")
+    validator = jsonschema.Draft4Validator(schema)
+    validator.validate(MANIFESTS["RayCluster"])
+    assert not validator.is_valid(MANIFESTS["RayCluster"] | {"spec": RAY | {"gcsFaultTolerance": {}}})
+
+
+@pytest.mark.skipif(shutil.which("hadolint") is None, reason="install hadolint")
+def test_the_containerfile_passes_hadolint():
+    linted = subprocess.run(["hadolint", CONTAINERFILE], capture_output=True, text=True, check=False)
+    assert (linted.returncode, linted.stdout) == (0, "")
+
+
+def test_the_image_has_what_the_manifests_assume():
+    text = CONTAINERFILE.read_text()
+    copied = {word for line in re.findall(r"^COPY (?!--)(.*) \S+$", text, re.MULTILINE) for word in line.split()}
+    wheel = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]
+    assert {path.partition("/")[0] for path in (*wheel["packages"], *wheel["force-include"])} <= copied
+    assert set(re.search(r'"\.\[(.*?)\]"', text)[1].split(",")) <= set(PROJECT["project"]["optional-dependencies"])
+    assert f"ray=={RAY['rayVersion']}" in PROJECT["tool"]["uv"]["constraint-dependencies"]
+    assert WORKER["image"] == JOB["image"] == f"registry.example/kittiwake:{PROJECT['project']['version']}"
+
+
+def test_the_ports_and_files_of_the_configuration_exist_in_the_pods(config, tmp_path):
+    ports = {one["name"]: one["containerPort"] for one in WORKER["ports"]}
+    served = {one["port"]: ports[one["targetPort"]] for one in MANIFESTS["Service"]["spec"]["ports"]}
+    assert served == {port: port for port in (config.client_port.port, config.mqtt.port)}
+    assert ports[WORKER["readinessProbe"]["httpGet"]["port"]] == config.client_port.ready_port
+    (sources,) = (one["projected"]["sources"] for one in WORKER_POD["volumes"] if one["name"] == "config")
+    mounted = {item["path"] for one in sources if "secret" in one for item in one["secret"]["items"]}
+    clients, lanes = config.client_port.tls, config.lanes.tls
+    files = (clients.certificate, clients.key, lanes.ca, lanes.certificate, lanes.key, config.store.password_file)
+    named = {str(Path(file).relative_to(tmp_path)) for file in files}
+    assert mounted == named | set(re.findall(r"/etc/kittiwake/([\w.-]+)", config.store.url))
+
+
+def test_the_policy_keeps_enough_ready_workers_for_the_disruption_budget(config):
+    fewest = load_policy(config.autoscaler).layers.connection_point.min_replicas
+    assert MANIFESTS["PodDisruptionBudget"]["spec"]["minAvailable"] < min(fewest, WORKERS["minReplicas"])
+
+
+def test_the_page_names_every_secret():
+    text = "".join((FOLDER / name).read_text() for name in FILES)
+    secrets = set(re.findall(r"(?:secretName: |secretKeyRef: \{name: |secret:\s+name: )([\w-]+)", text))
+    assert secrets == set(re.findall(r"kubectl create secret \w+ ([\w-]+)", page("how-to/kubernetes.md")))
+
+
+@pytest.mark.parametrize("words", [JOB["args"], shlex.split(WORKER["lifecycle"]["preStop"]["exec"]["command"][-1])])
+def test_the_commands_exist_with_their_options(words):
+    program, name, *arguments = words
+    assert program == "kittiwake"
+    command = main.get_command(click.Context(main), name)
+    options, unknown, _ = command.make_parser(click.Context(command)).parse_args(arguments)
+    assert (options["config_path"], unknown) == ("/etc/kittiwake/cluster.yaml", [])
