@@ -11,6 +11,7 @@ import click
 from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.operations import changes
+from actors.commands.options import cluster_option
 
 if TYPE_CHECKING:
     from cluster.spark.jobs.readings import ReadingColumns
@@ -48,7 +49,10 @@ def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Co
 
 
 input_options = options(
-    click.option("--input", "source", required=True, metavar="OUT", help="The folder of matched output, or its URI."),
+    click.option(
+        "--input", "source", metavar="OUT", help="The folder of matched output, or its URI. Default: output.path."
+    ),
+    cluster_option,
     click.option(
         "--to",
         "folder",
@@ -143,7 +147,23 @@ def input_of(given: dict[str, Any], batch_rows: int | None) -> Input:
         chosen["filter"] = text
     if batch_rows is not None and kind == "kittiwake":
         chosen["maxOffsetsPerTrigger"] = str(batch_rows)
-    return Input(path=given.pop("source"), format=kind, options=chosen)
+    return Input(path=_locate(given.pop("source"), given.pop("config_path"), kind), format=kind, options=chosen)
+
+
+def _locate(place: str | None, config_path: str | None, kind: str) -> str:
+    """Return the input's path or URI, with the selected cluster's S3 settings.
+
+    If the input is the output of a cluster with a store, rows that the stopped cluster left there are made readable.
+    """
+    from actors.commands.output import config_for, seal_left, storage_of
+    from actors.storage.output_storage import output_location
+
+    if place is not None and config_path is None and not place.startswith("s3://"):
+        return place
+    config = config_for(place, config_path)
+    with storage_of(config) as storage:
+        seal_left(storage)
+    return place if place is not None and kind != "kittiwake" else output_location(config)
 
 
 def columns_of(given: dict[str, Any]) -> ReadingColumns:

@@ -6,6 +6,7 @@ import json
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,31 +16,53 @@ from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
 from actors.commands.operations import size, table
 from actors.commands.options import cluster_option, plural
+from actors.storage.database import StoreUnavailable
+from cluster.config import Config, StoreSettings
 from cluster.errors import ConfigError
 
 if TYPE_CHECKING:
+    from actors.storage.output_storage import OutputStorage
     from cluster.output.adopting import Adopted
-    from cluster.output.disk import Disk, LocalDisk
 
 FOLLOW_S = 0.5
 
 
-def places(place: str | None, config_path: str | None) -> tuple[Disk, LocalDisk]:
-    """Return where the output log keeps its Parquet segments and its write-ahead files. Raises KittiwakeError."""
-    from actors.storage.output_writer import output_places
-    from cluster.output.disk import LocalDisk
+def config_for(place: str | None, config_path: str | None) -> Config:
+    """Return the selected cluster's configuration, with `place` as its `output.path` if one is given.
+
+    The cluster's store applies only to its own output, and its S3 settings only to its own bucket.
+    """
+    from msgspec.structs import replace
+
+    from actors.storage.output_storage import output_location
 
     config = chosen_config(config_path, surely=place is None)
-    if place is not None and "://" not in place:
-        disk = LocalDisk(Path(place).expanduser())
-        return disk, disk
-    if place is not None:
-        import msgspec
+    own = config.output.path
+    if place is None:
+        if own is None:
+            raise ConfigError("output.path: is not set, and no folder was given: there is no matched output to look at")
+        return config
+    place = place if "://" in place else str(Path(place).expanduser().absolute())
+    if own is not None and place.rstrip("/") == output_location(config).partition("?")[0].rstrip("/"):
+        return config
+    output = replace(config.output, path=place)
+    if "?" in place or place.split("/")[:3] != (own or "").split("/")[:3]:
+        output = replace(output, endpoint=None, region=None, credentials_file=None)
+    return replace(config, output=output, store=StoreSettings())
 
-        config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=place))
-    if config.output.path is None:
-        raise ConfigError("output.path: is not set, and no folder was given: there is no matched output to look at")
-    return output_places(config)
+
+def storage_of(config: Config) -> closing[OutputStorage]:
+    from actors.storage.output_storage import open_storage
+
+    return closing(open_storage(config))
+
+
+def seal_left(storage: OutputStorage) -> None:
+    """Convert the rows that a stopped cluster left in write-ahead files to Parquet, and report the result."""
+    try:
+        report_sealed(storage.seal_ended())
+    except StoreUnavailable as error:
+        click.echo(f"kittiwake: rows that wait to be sealed are not read: {error}", err=True)
 
 
 def report_sealed(done: Adopted) -> None:
@@ -76,7 +99,8 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool) -> 
 
     from cluster.output.reader import log_on
 
-    log = log_on(places(place, config_path)[0])
+    with storage_of(config_for(place, config_path)) as storage:
+        log = log_on(storage.disk)
     segments = log.segments()
     if as_json:
         for one in segments:
@@ -103,9 +127,9 @@ def verify(ctx: click.Context, place: str | None, config_path: str | None) -> No
     from cluster.output.reader import check_there
     from cluster.output.verify import verify as verified
 
-    disk, local = places(place, config_path)
-    check_there(disk)
-    found = verified(disk, local)
+    with storage_of(config_for(place, config_path)) as storage:
+        check_there(storage.disk)
+        found = verified(storage.disk, storage.write_ahead)
     for finding in found.findings:
         click.echo(str(finding))
     click.echo(
@@ -122,12 +146,11 @@ def verify(ctx: click.Context, place: str | None, config_path: str | None) -> No
 @click.option("-f", "--follow", is_flag=True, help="Keep printing newly committed rows until interrupted.")
 def tail(place: str | None, config_path: str | None, count: int, follow: bool) -> None:
     """Print the last rows of each slot as JSON lines. Rows that a stopped cluster left unsealed are sealed first."""
-    from cluster.output.adopting import seal_ended
     from cluster.output.reader import log_on
 
-    disk, local = places(place, config_path)
-    report_sealed(seal_ended(disk, local))
-    log = log_on(disk)
+    with storage_of(config_for(place, config_path)) as storage:
+        seal_left(storage)
+        log = log_on(storage.disk)
     upto: dict[int, int] = {}
     while True:
         for slot, there in log.slots().items():
@@ -178,14 +201,14 @@ def compact(ctx: click.Context, place: str | None, config_path: str | None, grac
     Running exit points compact their own slots. A plain Parquet reader that runs at the same time may miss a replaced
     file; Kittiwake's own readers find the rows in the merged segment.
     """
-    from cluster.output.adopting import compact as compacted
     from cluster.output.reader import check_there
 
-    disk, local = places(place, config_path)
-    check_there(disk)
-    settings = chosen_config(config_path, surely=place is None).output
+    config = config_for(place, config_path)
+    with storage_of(config) as storage:
+        check_there(storage.disk)
+        compacted = storage.compact(config.output.compact_below_bytes, config.output.compact_to_bytes, grace)
     failed = False
-    for slot, done in compacted(disk, local, settings.compact_below_bytes, settings.compact_to_bytes, grace).items():
+    for slot, done in compacted.items():
         click.echo(f"slot {slot}: {done.text}")
         failed |= done.failed
     if failed:

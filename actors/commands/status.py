@@ -144,6 +144,8 @@ def waiting_lines(document: Mapping[str, Any]) -> list[str]:
     headlines = {
         "disk_full": "THE DISK IS FULL, waiting for space",
         "store_unavailable": "THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL",
+        "output_storage_unavailable": "OBJECT STORAGE IS UNAVAILABLE, the matched output waits in the store",
+        "output_disk_full": "THE MATCHED OUTPUT IS FULL, new rows are dropped",
     }
     return [
         f"{headline}: {', '.join(waiting)}"

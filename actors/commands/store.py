@@ -31,7 +31,14 @@ def store() -> None:
     metavar="DIRECTORY",
     help="The data directory to import. Default: data_directory of the configuration.",
 )
-def import_(config_path: str | None, directory: Path | None) -> None:
+@click.option(
+    "--output",
+    "output_folder",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="FOLDER",
+    help="The matched output to copy to output.path. Default: the one in the data directory.",
+)
+def import_(config_path: str | None, directory: Path | None, output_folder: Path | None) -> None:
     """Copy a stopped cluster's data directory to the empty database that store.url names.
 
     Everything that is copied is read back and compared. The data directory is not changed. If the import is
@@ -51,6 +58,10 @@ def import_(config_path: str | None, directory: Path | None) -> None:
     from actors.storage.store_import import Part, import_directory
 
     parts: list[Part] = [import_sessions, import_coordinator]
+    if config.output.path is not None or output_folder is not None:
+        from actors.storage.output_import import import_output  # needs pyarrow
+
+        parts.append(lambda _, config: import_output(config, output_folder))
     if import_directory(config, parts, click.echo):
         click.echo(f"imported and verified {config.directory}; `kittiwake up` now resumes from the store")
     else:

@@ -335,7 +335,7 @@ def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secr
     from cluster.output.manifest import Claim
 
     claim = Claim(hashlib.sha256(secret).hexdigest()[:16], incarnation)
-    output = OutputWriter(config, slot, claim, emit=shell.post, failed=shell.store_failed)
+    output = OutputWriter(config, slot, claim, emit=shell.post, failed=shell.store_failed, waits=shell.store_wait)
     shell.output = output
     return output.marks()
 

@@ -5,6 +5,10 @@ postgres       connects to PostgreSQL, and fences its writers
 store          the coordinator's state and its history of operations
 session_store  a connection point's durable sessions, valid publications and dead letters
 output_writer  an exit point's matched output
+output_storage selects where the matched output's write-ahead files are stored
+store_output   the matched output with a store: takeover, recovery and abandoned slots
+store_disk     the matched output's write-ahead files as rows in PostgreSQL
+output_import  copies a local matched output to the store and object storage
 recording      the autoscaler's recorded signals
 users_file     reads, writes and watches users.yaml
 stored_users   keeps users.yaml in the store

@@ -1,27 +1,35 @@
 """Writes an exit point's log of matched publications. Appends run on the event loop, and slow work in two threads.
 
-    sync   on request, one fdatasync covers all appends so far and is followed by a Stored event (group commit)
+    sync   on request, one sync covers all appends so far and is followed by a Stored event (group commit);
+           also reads the publishers' watermarks during a recovery
     seal   several times a second, rotates the write-ahead file if due, seals, compacts, applies retention and
            adopts the output of removed slots
 
 On a full disk, an append fails with a NotStored event, and sealing retries later. Any other disk error terminates the
 process, and the next incarnation recovers from the files.
+
+With a store, both threads wait while the store is unavailable. While object storage is unavailable, sealing retries and
+rows accumulate in the store; above `output.backlog_bytes`, appends fail as on a full disk.
 """
 
 from __future__ import annotations
 
 import ctypes
+import errno
 import logging
 import math
 import threading
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
-from pathlib import Path
+from contextlib import ExitStack, closing
+from functools import partial
 
 import pyarrow as pa
 
+from actors.storage.database import Fenced, StoreError
 from actors.storage.locks import UNSUPPORTED
+from actors.storage.output_storage import open_storage
+from actors.storage.waiting import StoreWait, must_wait
 from cluster.clock import SteadyClock
 from cluster.config import Config
 from cluster.messages import (
@@ -38,15 +46,12 @@ from cluster.messages import (
     SealOutput,
     Stored,
 )
-from cluster.output.adopting import adopt, join, seal_ended
-from cluster.output.disk import Disk, LocalDisk, open_disk
-from cluster.output.errors import OutputError
-from cluster.output.manifest import Claim, slot_folder
+from cluster.output.errors import ObjectStorageError, OutputError
+from cluster.output.manifest import Claim
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
-from cluster.output.slot_writer import SlotWriter, is_disk_full
+from cluster.output.slot_writer import is_disk_full
 from cluster.output.tidying import TidySettings
-from cluster.output.write_ahead import read_marks
 
 STEP_S = 0.2
 TIDY_S = 5.0
@@ -55,26 +60,11 @@ TIDY_S = 5.0
 It applies while no write-ahead file is being converted to Parquet.
 """
 FULL_S = 1.0
-"""Delay before retrying to convert a write-ahead file to Parquet (sealing) on a full disk."""
+"""Delay before retrying to convert a write-ahead file to Parquet (sealing), after an error that may pass."""
+MARKS_POLL_S = 0.01
+"""The interval at which a recovering exit point checks whether the others have committed their rows to the store."""
 
 log = logging.getLogger("kittiwake")
-
-
-def output_places(config: Config) -> tuple[Disk, LocalDisk]:
-    """Return where the Parquet segments and the write-ahead files are stored. For a local path they are the same.
-
-    Raises:
-        OutputError: The location cannot be opened.
-    """
-    path = config.output.path
-    assert path is not None, "no output is configured"
-    if "://" not in path:
-        disk = LocalDisk(config.directory / Path(path).expanduser())
-        return disk, disk
-    try:
-        return open_disk(path), LocalDisk(config.directory / "output")
-    except (ValueError, ImportError, OSError) as error:
-        raise OutputError(f"cannot be opened: {error}", file=path) from error
 
 
 def tidy_settings(config: Config) -> TidySettings:
@@ -94,9 +84,12 @@ def join_output(config: Config) -> ExitStack:
     The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
     lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
     cannot be taken.
+
+    With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
     """
     try:
-        return join(output_places(config)[1])
+        with closing(open_storage(config)) as storage:
+            return storage.join()
     except OSError as error:
         reason = error.strerror or str(error)
         if error.errno in UNSUPPORTED:
@@ -109,7 +102,12 @@ def seal_output(config: Config, wait_s: float) -> None:
 
     Killed or hung exit points leave such files behind. Waits up to `wait_s` for those processes to exit.
     """
-    done = seal_ended(*output_places(config), wait_s)
+    try:
+        with closing(open_storage(config)) as storage:
+            done = storage.seal_ended(wait_s)
+    except StoreError as error:
+        log.warning("matched output: what is left is not sealed: %s", error)
+        return
     if done.running:
         log.warning("matched output: a process of the cluster still runs, so what is left is not sealed")
     for slot, reason in done.failed.items():
@@ -122,6 +120,7 @@ class OutputWriter:
     Args:
         emit: Receives events for the state machine. Called from any thread.
         failed: Called from any thread with the error that stops the writer.
+        waits: Reports when commits wait for the store.
     """
 
     def __init__(
@@ -132,22 +131,24 @@ class OutputWriter:
         *,
         emit: Callable[[Event], None],
         failed: Callable[[BaseException], None],
+        waits: StoreWait | None = None,
     ) -> None:
-        """Take over the log of the exit point with this number (slot). Raises OutputError or OSError."""
+        """Take over the log of the exit point with this number (slot). Raises OutputError, StoreError or OSError."""
         self._config = config.output
-        self._claim = claim
+        self._has_store = config.store.url is not None
         self._emit = emit
         self._failed = failed
-        self._disk, self._local = output_places(config)
-        self._holds = join(self._local)
+        self._closing = threading.Event()
+        # Reads report separately, because they succeed while the store is full.
+        reads, commits = StoreWait(f"the reader of matched output {slot}"), waits or StoreWait(f"matched output {slot}")
+        self._storage = open_storage(config, partial(reads.retry, closing=self._closing))
         try:
-            owner = self._local.owned(f"{slot_folder(slot)}/owner")
-            if owner is not None:  # None while the previous incarnation is still exiting
-                self._holds.enter_context(owner)
-            self._writer = SlotWriter(self._disk, self._local, slot, claim, tidy_settings(config))
+            retry = partial(commits.retry, closing=self._closing)
+            self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
         except BaseException:
-            self._holds.close()
+            self._storage.close()
             raise
+        self._writer = self._log.writer
         # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
@@ -162,8 +163,10 @@ class OutputWriter:
             (one.time_last_us / 1e6 for one in self._writer.log.manifest.segments.values()), default=math.inf
         )
         self._clock, self._read_s = SteadyClock(min(time.time(), newest_s)), time.monotonic()
-        self._stopping = False
-        self._seal_asked = False
+        self._rotated_s = self._tidied_s = time.monotonic()
+        self._seal_asked = self._is_leaving = self._is_adopted = False
+        self._is_unreachable = False  # object storage
+        self._marks_request: ReadOutput | None = None
         self._adopt: tuple[int, ...] | None = None
         self._threads = [
             threading.Thread(target=self._guarded, args=(work,), name=name, daemon=True)
@@ -174,7 +177,7 @@ class OutputWriter:
 
     def marks(self) -> OutputMarks:
         """Return the last sequence number written for each publisher, across the logs of all exit points."""
-        return OutputMarks(read_marks(self._local, self._disk))
+        return OutputMarks(self._log.marks())
 
     # On the event loop -------------------------------------------------------------------------------------------
 
@@ -190,10 +193,12 @@ class OutputWriter:
             case NameOutputClients(names, ended):
                 self._writer.name_clients(names, ended)
             case ReadOutput():
-                self._writer.sync()
-                self._emit(self.marks())
+                self._marks_request = instruction
+                self._wake_sync.set()
             case SealOutput():
-                self._seal_asked = True
+                self._seal_asked = self._is_leaving = True
+                if self._is_adopted:
+                    self._confirm_sealed()
                 self._wake_seal.set()
             case AdoptOutput(slots):
                 self._adopt = slots
@@ -208,6 +213,8 @@ class OutputWriter:
         if not batch:
             return
         try:
+            if self._is_unreachable and self._backlog_bytes() >= self._config.backlog_bytes:
+                raise OSError(errno.ENOSPC, "object storage is unavailable, and output.backlog_bytes is reached")
             self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
         except OSError as error:
             if not is_disk_full(error):
@@ -228,14 +235,14 @@ class OutputWriter:
     def close(self) -> None:
         """Convert the remaining write-ahead rows to Parquet, stop the threads and release the files."""
         self.flush()
-        self._stopping = True
+        self._closing.set()
         self._wake_sync.set()
         self._wake_seal.set()
         for thread in self._threads:
             if thread is not threading.current_thread():
                 thread.join()
-        self._writer.close()
-        self._holds.close()
+        with closing(self._storage):
+            self._log.close()
 
     # On the writer's threads -------------------------------------------------------------------------------------
 
@@ -243,57 +250,92 @@ class OutputWriter:
         try:
             work()
         except BaseException as error:
-            self._failed(error)
+            if self._is_leaving and isinstance(error, Fenced):
+                self._is_adopted = True  # the process that has taken over seals the rest
+                self._confirm_sealed()
+            elif not (self._closing.is_set() and must_wait(error)):
+                self._failed(error)
 
     def _sync_loop(self) -> None:
         reported = 0
-        while not self._stopping:
-            self._wake_sync.wait()
+        answered: ReadOutput | None = None
+        while not self._closing.is_set():
+            self._wake_sync.wait(STEP_S if self._marks_request is answered else MARKS_POLL_S)
             self._wake_sync.clear()
             wanted, number = self._wanted, self._number
             if wanted > reported:
                 self._writer.sync()
                 reported = number
                 self._emit(Stored(number))
+            request = self._marks_request
+            if request is not None and request is not answered and self._log.prepare_marks(request):
+                answered = request
+                self._emit(OutputMarks(self._log.marks(), request.epoch))
+            self._log.keep_alive()
 
     def _seal_loop(self) -> None:
-        rotated_s = time.monotonic()
-        tidied_s = rotated_s
         while True:
             self._wake_seal.wait(STEP_S)
             self._wake_seal.clear()
-            stopping, asked = self._stopping, self._seal_asked
-            now_s = time.monotonic()
-            large = self._writer.open_bytes >= self._config.segment_bytes
-            due = large or asked or stopping or now_s - rotated_s >= self._config.segment_age_s
+            stopping, asked = self._closing.is_set(), self._seal_asked
             try:
-                full = self._rotate() if due else None
-                if due and full is None:
-                    rotated_s = now_s
-                # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
-                sealed = self._writer.seal_all(self._yield_and_rotate)
-                if full is not None:
-                    raise full
-                self._full = self._full and not sealed
-                if asked:
-                    self._seal_asked = False
-                    self._emit(OutputSealed())
-                if not stopping:
-                    if sealed or now_s - tidied_s >= TIDY_S:
-                        tidied_s = now_s
-                        self._tidy()
-                    self._adopt_left()
+                self._seal_step(asked, stopping)
             except OSError as error:
-                if not is_disk_full(error):
+                if self._has_store and isinstance(error, ObjectStorageError):
+                    self._set_unreachable(error)
+                    if asked:  # the rows are safe in the store, and another exit point will adopt them
+                        self._writer.sync()
+                        self._confirm_sealed()
+                elif is_disk_full(error):
+                    self._full = True
+                    log.warning("matched output: %s; trying again in %g s", error, FULL_S)
+                else:
                     raise
                 self._errors += 1
-                self._full = True
-                log.warning("matched output: %s; trying again in %g s", error, FULL_S)
-                if not stopping:
-                    time.sleep(FULL_S)
-            self._emit_state()
+                self._emit_state()
+                self._closing.wait(FULL_S)
+            else:
+                self._set_unreachable(None)
+                self._emit_state()
             if stopping:
                 return
+
+    def _seal_step(self, asked: bool, stopping: bool) -> None:
+        now_s = time.monotonic()
+        # While earlier files are waiting, rotating by age would only add small files.
+        old = now_s - self._rotated_s >= self._config.segment_age_s and not self._is_unreachable
+        due = asked or stopping or old or self._writer.open_bytes >= self._config.segment_bytes
+        full = self._rotate() if due else None
+        if due and full is None:
+            self._rotated_s = now_s
+        # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
+        sealed = self._writer.seal_all(self._yield_and_rotate)
+        if full is not None:
+            raise full
+        self._full = self._full and not sealed
+        if asked:
+            self._confirm_sealed()
+        if not stopping:
+            if sealed or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
+                self._tidied_s = now_s
+                self._tidy()
+            if not self._is_leaving:
+                self._adopt_left()
+
+    def _confirm_sealed(self) -> None:
+        if self._seal_asked:
+            self._seal_asked = False
+            self._emit(OutputSealed())
+
+    def _set_unreachable(self, error: ObjectStorageError | None) -> None:
+        if error is not None and not self._is_unreachable:
+            log.warning("matched output: rows wait in the store, because object storage is unavailable: %s", error)
+        elif error is None and self._is_unreachable:
+            log.warning("matched output: object storage is available again")
+        self._is_unreachable = error is not None
+
+    def _backlog_bytes(self) -> int:
+        return self._writer.closed_bytes + self._writer.open_bytes
 
     def _rotate(self) -> OSError | None:
         """Start a new write-ahead file. Return the error if the disk is full, otherwise None."""
@@ -333,16 +375,15 @@ class OutputWriter:
         writer = self._writer
         pending = max(writer.next - writer.log.manifest.next, 0)
         sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
-        state = OutputState(*sealed, self._errors, self._full, pending)
+        state = OutputState(*sealed, self._errors, self._full, pending, self._is_unreachable, self._backlog_bytes())
         if state != self._state:
             self._state = state
             self._emit(state)
 
     def _adopt_left(self) -> None:
         slots, self._adopt = self._adopt, None
-        if slots is not None:
-            for slot, reason in adopt(self._disk, self._local, self._claim.run, slots).failed.items():
-                log.warning("matched output of slot %d, which has no exit point: %s", slot, reason)
+        for slot, reason in self._log.adopt(slots).failed.items():
+            log.warning("matched output of slot %d, which has no exit point: %s", slot, reason)
 
 
 def give_memory_back() -> None:

@@ -38,7 +38,7 @@ def open_output(config: Config) -> Log | None:
     """
     if config.output.path is None:
         return None
-    from actors.storage.output_writer import output_places
+    from actors.storage.output_storage import output_places
     from cluster.output.manifest import FOLDER
     from cluster.output.reader import log_on
 

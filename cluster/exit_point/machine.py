@@ -126,7 +126,7 @@ class ExitPoint:
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
         self._since = 0
         self._settlement = Settlement(incarnation)
-        self._written = Written() if config.output.path is not None else None
+        self._written = Written(has_store=config.store.url is not None) if config.output.path is not None else None
         self._rebuilding: int | None = None  # the recovery's epoch, while the output is being scanned
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -321,7 +321,7 @@ class ExitPoint:
     ) -> None:
         """Append matched publications to the on-disk log.
 
-        `found` holds their positions in the batch. With `ack="stored"`, their acknowledgements wait for the disk.
+        `found` holds their positions in the batch. With `ack="stored"` or a store, acknowledgements wait for a sync.
         """
         assert self._written is not None, "an output that is not written"
         publishers = [publisher for _, publisher, _ in owed]
@@ -332,11 +332,11 @@ class ExitPoint:
         if append.sync:
             first = 0
             for run, waiting in zip(share.runs, owed, strict=True):
-                if run.stored:
+                if run.stored or self._written.has_store:
                     sequences = [run.first_sequence + at for at in range(run.count) if first + at in found]
                     if sequences:
                         waiting[2].waits += 1
-                        self._written.wait(append.number, waiting, sequences)
+                        self._written.wait(append.number, waiting, sequences if run.stored else [])
                 first += run.count
 
     # Acknowledging -----------------------------------------------------------------------------------------------
@@ -374,9 +374,9 @@ class ExitPoint:
     def _about_output(self, event: Stored | NotStored | OutputMarks | OutputSealed | OutputState) -> None:
         assert self._written is not None, f"{self._peer} has no output"
         match event:
-            case OutputMarks(marks):
+            case OutputMarks(marks, epoch):
                 self._written.learn(marks)
-                if self._rebuilding is not None:
+                if self._rebuilding is not None and epoch in (None, self._rebuilding):
                     self._out.append(Send(COORDINATOR_PEER, Rebuilt(self._rebuilding)))
                     self._rebuilding = None
             case OutputSealed():
@@ -388,6 +388,7 @@ class ExitPoint:
                     pending.waits -= 1
                     if not pending.waits:
                         self._settle(key, publisher)
+                self._go_on()
 
     def _rebuild(self, epoch: int) -> None:
         """After a crash, read each publisher's last written sequence number from the on-disk output, if any."""
@@ -396,8 +397,9 @@ class ExitPoint:
         if self._written is None:
             self._out.append(Send(COORDINATOR_PEER, Rebuilt(epoch)))
         else:
+            assert self._view is not None, "a recovery without a view"
             self._rebuilding = epoch
-            self._out.append(ReadOutput())
+            self._out.append(ReadOutput(epoch, tuple(self._view.exit_points)))
 
     def _adopt(self, view: View) -> None:
         """Take over and commit the on-disk logs of exit points that were removed.
@@ -454,7 +456,9 @@ class ExitPoint:
         if self._view is None or self._next is None or handover is None:
             return
         view, after = self._view, self._next
-        if not handover.released and all(self._over(view.epoch, slot) for slot in view.access_points):
+        # If a publisher's next exit point committed later rows first, a crash here would leave a gap below its mark.
+        waits = self._written is not None and self._written.has_volatile_rows and view.exit_points != after.exit_points
+        if not handover.released and not waits and all(self._over(view.epoch, slot) for slot in view.access_points):
             self._send_acknowledgements()
             handover.release(self._out)
         for slot in after.access_points:

@@ -181,6 +181,11 @@ class NameOutputClients(NamedTuple):
 class ReadOutput(NamedTuple):
     """Sync this exit point's output log, then report each publisher's last written sequence number (OutputMarks)."""
 
+    epoch: int = 0
+    """The epoch of the recovery."""
+    slots: tuple[int, ...] = ()
+    """The exit points in the recovered view."""
+
 
 class SealOutput(NamedTuple):
     """Commit all this exit point's output rows to segment files, then report OutputSealed. No writes may follow."""

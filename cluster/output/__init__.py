@@ -10,6 +10,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     decoding     reads segments in bounded memory
     manifest     the list of a slot's committed segments
     slot_log     commits segments, and fences old writers
+    publishing   copies manifests from a store to object storage
     tidying      compaction and retention
     slot_writer  combines all of the above for one exit point slot
     adopting     seals the write-ahead files of slots without an exit point
@@ -17,6 +18,8 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     verify       checks the log's integrity
     number_set   finds duplicate and missing offsets
     disk         the file system interface
+    remote_disk  the interface on pyarrow and fsspec file systems
+    s3           the interface on S3-compatible object storage
     errors       the exceptions
 
 The exit point decides what to append and prevents duplicates: see `cluster/exit_point/written.py`.

@@ -15,9 +15,9 @@ from collections.abc import Collection
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from cluster.output.disk import Disk, LocalDisk, open_disk
+from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
 from cluster.output.errors import FencedError, OutputError
-from cluster.output.manifest import FOLDER, Claim, slot_folder, slot_named
+from cluster.output.manifest import FOLDER, STORE_MARKER, Claim, slot_folder, slots_in
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import file_named
@@ -31,7 +31,7 @@ Another process may hold the lock while it converts leftover write-ahead files t
 POLL_S = 0.05
 
 
-def left_behind(local: Disk, slot: int) -> bool:
+def left_behind(local: ReadableDisk, slot: int) -> bool:
     return any((parts := file_named(name)) and parts[0] == "wal" for name in local.names(slot_folder(slot)))
 
 
@@ -66,9 +66,8 @@ def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Ad
     """Convert the write-ahead files of all exit points except the `active` ones to Parquet. Runs in the cluster."""
     rows = 0
     failed: dict[int, str] = {}
-    for name in local.names(FOLDER):
-        slot = slot_named(name)
-        if slot is None or slot in active or not left_behind(local, slot):
+    for slot in slots_in(local):
+        if slot in active or not left_behind(local, slot):
             continue
         owner = local.owned(f"{slot_folder(slot)}/owner")
         if owner is None:
@@ -93,8 +92,8 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
 
     Waits up to `wait_s` for the cluster's last processes to exit. I/O errors are returned in `failed`, not raised.
     """
-    left = [slot for name in local.names(FOLDER) if (slot := slot_named(name)) is not None and left_behind(local, slot)]
-    if not left:
+    left = [slot for slot in slots_in(local) if left_behind(local, slot)]
+    if not left or disk.size(STORE_MARKER) >= 0:  # the store has imported these files
         return Adopted(0, {})
     try:
         held = _await(local, False, wait_s)
@@ -122,30 +121,31 @@ class Compacted(NamedTuple):
     failed: bool = False
 
 
+STILL_WRITTEN = Compacted("is written by a running exit point, which merges its segments itself")
+
+
 def compact(disk: Disk, local: LocalDisk, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
     """Convert write-ahead files to Parquet and merge small segments, in every exit point log that has no writer.
 
     Replaced files stay readable for `grace_s`, and the call returns only after deleting them.
     """
     done: dict[int, Compacted] = {}
-    for name in disk.names(FOLDER):
-        slot = slot_named(name)
-        if slot is None:
-            continue
+    for slot in slots_in(disk):
         owner = local.owned(f"{slot_folder(slot)}/owner")
         if owner is None:
-            done[slot] = Compacted("is written by a running exit point, which merges its segments itself")
+            done[slot] = STILL_WRITTEN
             continue
         with owner:
             try:
-                done[slot] = _compact_slot(disk, local, slot, TidySettings(below_bytes, to_bytes, grace_s=grace_s))
+                settings = TidySettings(below_bytes, to_bytes, grace_s=grace_s)
+                done[slot] = compact_slot(SlotWriter(disk, local, slot, Claim("compact", 0), settings), grace_s)
             except (OutputError, OSError) as error:
                 done[slot] = Compacted(str(error), failed=True)
     return done
 
 
-def _compact_slot(disk: Disk, local: LocalDisk, slot: int, settings: TidySettings) -> Compacted:
-    writer = SlotWriter(disk, local, slot, Claim("compact", 0), settings)
+def compact_slot(writer: SlotWriter, grace_s: float) -> Compacted:
+    """Convert one log's write-ahead files to Parquet, merge its small segments, and close the writer."""
     try:
         before = len(writer.log.manifest.segments)
         offset = writer.log.manifest.next
@@ -153,7 +153,7 @@ def _compact_slot(disk: Disk, local: LocalDisk, slot: int, settings: TidySetting
         while writer.tidying.step(time.time(), everything=True):
             pass
         while writer.tidying.going:
-            time.sleep(min(settings.grace_s, 1.0))
+            time.sleep(min(grace_s, 1.0))
             writer.tidying.step(time.time())
         manifest, left = writer.log.manifest, writer.tidying.left
         text = f"{manifest.next - offset} rows sealed, {before} segments are {len(manifest.segments)}"

@@ -3,8 +3,8 @@
 The interface is small so that tests can substitute a fake (`tests/properties/disks.py`) that crashes at every
 operation.
 
-LocalDisk is a local folder. RemoteDisk wraps any pyarrow or fsspec file system, which has no fsync or append: a file
-appears whole when synced or closed, and appending rewrites it. Write-ahead files are therefore always local.
+LocalDisk is a local folder. The other implementations are in `remote_disk.py`, `s3.py` and, for PostgreSQL,
+`actors/storage/store_disk.py`.
 """
 
 from __future__ import annotations
@@ -14,10 +14,13 @@ import fcntl
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 from urllib.parse import unquote
 
 import pyarrow.fs as pafs
+
+from cluster.output.remote_disk import RemoteDisk
+from cluster.output.s3 import S3Disk
 
 
 class File(Protocol):
@@ -38,7 +41,15 @@ class File(Protocol):
         """Close the file."""
 
 
-class Disk(Protocol):
+class ReadableDisk(Protocol):
+    def read(self, path: str) -> bytes:
+        """Return a file's bytes. Raises FileNotFoundError."""
+
+    def names(self, folder: str) -> list[str]:
+        """Return the sorted names in a folder, or an empty list if it does not exist."""
+
+
+class Disk(ReadableDisk, Protocol):
     def create(self, path: str) -> File:
         """Create or truncate a file, creating its parent folders if needed."""
 
@@ -51,14 +62,8 @@ class Disk(Protocol):
     def sync_folder(self, path: str) -> None:
         """Flush a folder's directory entries to stable storage."""
 
-    def read(self, path: str) -> bytes:
-        """Return a file's bytes. Raises FileNotFoundError."""
-
     def remove(self, path: str) -> None:
         """Delete a file if it exists."""
-
-    def names(self, folder: str) -> list[str]:
-        """Return the sorted names in a folder, or an empty list if it does not exist."""
 
     def size(self, path: str) -> int:
         """Return a file's size in bytes, or -1 if it does not exist."""
@@ -191,94 +196,11 @@ def _sync_folder(folder: Path) -> None:
         os.close(descriptor)
 
 
-class _RemoteFile:
-    """Buffers writes in memory, and uploads the whole file on sync or close."""
-
-    def __init__(self, system: Any, path: str, start: bytes) -> None:
-        self._system = system
-        self._path = path
-        self._data = bytearray(start)
-        self._clean = False
-        self.position = len(start)
-
-    def write(self, data: bytes) -> None:
-        self._data += data
-        self.position = len(self._data)
-        self._clean = False
-
-    def sync(self) -> None:
-        if not self._clean:
-            with self._system.open_output_stream(self._path) as stream:
-                stream.write(bytes(self._data))
-            self._clean = True
-
-    def cut(self, position: int) -> None:
-        del self._data[position:]
-        self.position = position
-        self._clean = False
-
-    def close(self) -> None:
-        self.sync()
-
-
-class RemoteDisk:
-    """A folder on a pyarrow file system, such as an object store."""
-
-    def __init__(self, system: pafs.FileSystem, root: str) -> None:
-        self.system: Any = system
-        self.root = root.rstrip("/")
-
-    def __str__(self) -> str:
-        return f"{self.system.type_name}:{self.root}"
-
-    def _full(self, path: str) -> str:
-        return f"{self.root}/{path}" if path else self.root
-
-    def create(self, path: str) -> File:
-        full = self._full(path)
-        self.system.create_dir(full.rpartition("/")[0], recursive=True)
-        return _RemoteFile(self.system, full, b"")
-
-    def append(self, path: str) -> File:
-        try:
-            start = self.read(path)
-        except FileNotFoundError:
-            return self.create(path)
-        return _RemoteFile(self.system, self._full(path), start)
-
-    def rename(self, path: str, to: str) -> None:
-        full = self._full(to)
-        self.system.create_dir(full.rpartition("/")[0], recursive=True)
-        self.system.move(self._full(path), full)
-
-    def sync_folder(self, path: str) -> None:
-        """Do nothing, because remote file systems make a new file durable at once."""
-
-    def read(self, path: str) -> bytes:
-        with self.system.open_input_stream(self._full(path)) as stream:
-            data: bytes = stream.read()
-        return data
-
-    def remove(self, path: str) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            self.system.delete_file(self._full(path))
-
-    def names(self, folder: str) -> list[str]:
-        selector = pafs.FileSelector(self._full(folder), allow_not_found=True)
-        return sorted(info.base_name for info in self.system.get_file_info(selector))
-
-    def size(self, path: str) -> int:
-        info = self.system.get_file_info(self._full(path))
-        return -1 if info.type == pafs.FileType.NotFound else int(info.size)
-
-    @contextlib.contextmanager
-    def locked(self, path: str) -> Iterator[None]:
-        """Do nothing, because remote file systems have no locks. Each writer uses its own file names instead."""
-        yield
-
-
 def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
     """Write a file atomically and durably: write a temporary file, sync it, and rename it."""
+    if isinstance(disk, S3Disk):
+        disk.upload(f"{folder}/{name}", data)  # an upload is atomic, whereas a rename would copy the object
+        return
     aside = f"{folder}/_{name}"
     file = disk.create(aside)
     try:
@@ -307,6 +229,8 @@ def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
     if text.startswith("file://"):
         path = unquote(text.removeprefix("file://"))
         return LocalDisk(path.removeprefix("localhost") if path.startswith("localhost/") else path)
+    if text.startswith("s3://"):
+        return S3Disk(text)
     try:
         system, path = pafs.FileSystem.from_uri(text)
     except (ValueError, OSError):

@@ -44,3 +44,7 @@ class FencedError(OutputError):
     """A newer process has taken over this exit point's log, so this writer must stop."""
 
     code = "fenced"
+
+
+class ObjectStorageError(OSError):
+    """Object storage is unreachable or has refused a request. A failed write may still take effect later."""

@@ -20,12 +20,14 @@ from dataclasses import dataclass, field
 import msgspec
 
 from cluster.errors import newer_format
-from cluster.output.disk import Disk
+from cluster.output.disk import ReadableDisk
 from cluster.output.errors import OutputError
 
 FORMAT = 2
 """The version of the output log's file formats, stored in each manifest's first line. Absent in version 1."""
 FOLDER = "_kittiwake"
+STORE_MARKER = f"{FOLDER}/store"
+"""A file that exists if the log's manifests are copies from a PostgreSQL store. It contains the cluster's name."""
 LINES_MAX = 4096
 """Number of lines after which the manifest rolls to a new file, which keeps it within a few megabytes."""
 
@@ -131,6 +133,11 @@ def slot_folder(slot: int) -> str:
 def slot_named(name: str) -> int | None:
     found = _SLOT.fullmatch(name)
     return int(found[1]) if found else None
+
+
+def slots_in(disk: ReadableDisk) -> list[int]:
+    """Return the numbers of the exit points that have a folder on the disk, in ascending order."""
+    return sorted(slot for name in disk.names(FOLDER) if (slot := slot_named(name)) is not None)
 
 
 def manifest_name(term: int, roll: int) -> str:
@@ -250,7 +257,7 @@ def read_manifest(data: bytes, file: str) -> tuple[Manifest, int]:
     return manifest, torn
 
 
-def read_newest(disk: Disk, slot: int) -> Manifest:
+def read_newest(disk: ReadableDisk, slot: int) -> Manifest:
     """Read an exit point's current manifest, or return an empty one if it has none. Raises OutputError if corrupt."""
     folder = slot_folder(slot)
     for _ in range(5):

@@ -30,7 +30,7 @@ from cluster.output.manifest import (
     newest,
     read_manifest,
     slot_folder,
-    slot_named,
+    slots_in,
 )
 from cluster.output.schema import SCHEMA
 from cluster.output.segments import ROW_GROUP
@@ -58,10 +58,8 @@ class Log:
 
     def refresh(self) -> None:
         """Reload the manifests (segment lists) of all exit points. Raises OutputError if one is corrupt."""
-        for name in self.disk.names(FOLDER):
-            slot = slot_named(name)
-            if slot is not None:
-                self.refresh_slot(slot)
+        for slot in slots_in(self.disk):
+            self.refresh_slot(slot)
 
     def refresh_slot(self, slot: int) -> None:
         """Reload one exit point's manifest (segment list). Raises OutputError if it is corrupt."""

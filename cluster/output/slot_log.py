@@ -6,6 +6,9 @@ files, whose names are never reused.
 A new writer takes over under a lock by replacing the manifest with a checkpoint in the next term. Before each commit a
 writer checks, under the same lock, that its manifest is still the newest. A suspended process that resumes is thus
 fenced.
+
+Object storage has no lock. A cluster with a store therefore commits to a manifest in the store, which fences writers
+itself, and publishes copies of that manifest for readers (`publishing.py`).
 """
 
 from __future__ import annotations
@@ -15,9 +18,10 @@ from collections.abc import Iterable
 import pyarrow as pa
 
 from cluster.output.disk import Disk, write_whole
-from cluster.output.errors import FencedError
+from cluster.output.errors import FencedError, OutputError
 from cluster.output.manifest import (
     LINES_MAX,
+    STORE_MARKER,
     Change,
     Claim,
     Lost,
@@ -30,33 +34,43 @@ from cluster.output.manifest import (
     read_manifest,
     slot_folder,
 )
+from cluster.output.publishing import ManifestPublisher
 from cluster.output.segments import by_day, write_segment
 
 
 class SlotLog:
     """The exclusive writer of one exit point's Parquet segments and of the manifest that lists them."""
 
-    def __init__(self, disk: Disk, slot: int, claim: Claim, *, locks: Disk | None = None) -> None:
+    def __init__(
+        self, disk: Disk, slot: int, claim: Claim, *, locks: Disk | None = None, store: Disk | None = None
+    ) -> None:
         """Take over an exit point's log from its previous writer.
 
-        `locks` is the disk that holds the lock file, by default `disk`.
+        Args:
+            locks: The disk that holds the lock file, by default `disk`.
+            store: The disk that holds the manifest, if `disk` receives only the copies made by `publish`.
 
         Raises:
             FencedError: A newer incarnation of the same cluster run already owns the log.
-            OutputError: The manifest is corrupt.
+            OutputError: The manifest is corrupt, or `store` is missing although the log has one.
         """
+        if store is None and disk.size(STORE_MARKER) >= 0:
+            reason = "a cluster with a store writes this log: use a configuration with its store.url"
+            raise OutputError(reason, file=STORE_MARKER)
         self.disk = disk
+        self._manifests = disk if store is None else store
+        self._publisher = None if store is None else ManifestPublisher(disk)
         self.slot = slot
         self._locks = disk if locks is None else locks
         self._folder = slot_folder(slot)
         self._lock = f"{self._folder}/lock"
         self._made = 0
         with self._locks.locked(self._lock):
-            name = newest(disk.names(self._folder))
+            name = newest(self._manifests.names(self._folder))
             self.manifest = Manifest(slot=slot)
             if name is not None:
                 path = f"{self._folder}/{name}"
-                self.manifest, _ = read_manifest(disk.read(path), path)
+                self.manifest, _ = read_manifest(self._manifests.read(path), path)
                 held = self.manifest.claim
                 if held.run == claim.run and held.incarnation > claim.incarnation:
                     raise FencedError(
@@ -77,13 +91,18 @@ class SlotLog:
         """Replace the manifest with a new file that starts with a checkpoint. The caller holds the lock."""
         line, chain = encode_line(self.manifest.checkpoint(), 0)
         name = manifest_name(self.term, roll)
-        write_whole(self.disk, self._folder, name, line)
+        write_whole(self._manifests, self._folder, name, line)
         self._name, self._roll = name, roll
         self.manifest.lines, self.manifest.chain, self.manifest.end = 1, chain, len(line)
         self.manifest.removed = []
-        for old in self.disk.names(self._folder):
+        for old in self._manifests.names(self._folder):
             if manifest_named(old.removeprefix("_")) is not None and old != name:
-                self.disk.remove(f"{self._folder}/{old}")
+                self._manifests.remove(f"{self._folder}/{old}")
+
+    def publish(self) -> None:
+        """Make all commits visible to readers. Without a store, they already are. Raises OSError."""
+        if self._publisher is not None:
+            self._publisher.publish(self.manifest)
 
     def write(self, tables: Iterable[pa.Table], day: str) -> Segment:
         """Write a segment under a unique name, without committing it."""
@@ -105,14 +124,14 @@ class SlotLog:
             OSError: The write failed. The change is not applied, and the next commit starts a new manifest file.
         """
         with self._locks.locked(self._lock):
-            if newest(self.disk.names(self._folder)) != self._name:
+            if newest(self._manifests.names(self._folder)) != self._name:
                 raise FencedError(f"the writer of term {self.term} has been replaced in slot {self.slot}")
             path = f"{self._folder}/{self._name}"
-            if self.manifest.lines >= LINES_MAX or self.disk.size(path) != self.manifest.end:
+            if self.manifest.lines >= LINES_MAX or self._manifests.size(path) != self.manifest.end:
                 self._begin(self._roll + 1)
                 path = f"{self._folder}/{self._name}"
             line, chain = encode_line(change, self.manifest.chain)
-            file = self.disk.append(path)
+            file = self._manifests.append(path)
             try:
                 file.write(line)
                 file.sync()

@@ -10,7 +10,9 @@ A new writer recovers its predecessor's intact records, and seals them under the
 
 One thread may call `append` and `name_clients`, a second `sync`, and a third everything else. An OSError for which
 `is_disk_full` is true changes nothing and can be retried. Any other disk error is fatal, because the state on disk
-after a failed sync is unknown.
+after a failed sync is unknown. With a store, an error of the disk that holds the segments can also be retried.
+
+`append` and `name_clients` never wait for a sync, not even for one in another thread.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import errno
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.messages.matched import Matched
@@ -69,6 +71,9 @@ class _Closed:
     path: str
     file: File | None
     next: int
+    size: int
+    ended: list[int] = field(default_factory=list)
+    """The clients whose ids no later write-ahead file needs."""
 
 
 class SlotWriter:
@@ -77,16 +82,26 @@ class SlotWriter:
     Args:
         disk: Stores the segments and manifests.
         local: Stores the write-ahead files. Often the same as `disk`.
+        is_store: Whether `local` is a store. A store holds the manifests, and `disk` receives copies of them.
     """
 
-    def __init__(self, disk: Disk, local: Disk, slot: int, claim: Claim, settings: TidySettings | None = None) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        local: Disk,
+        slot: int,
+        claim: Claim,
+        settings: TidySettings | None = None,
+        *,
+        is_store: bool = False,
+    ) -> None:
         """Take over the log and recover its write-ahead files. Raises FencedError, OutputError or OSError."""
         self.slot = slot
         self._local = local
         self._folder = slot_folder(slot)
         self._mutex = threading.Lock()
         self._syncing = threading.Lock()
-        self.log = SlotLog(disk, slot, claim, locks=local)
+        self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
         self._number = 0
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
         old = read_wal(local, slot, self.log.manifest.next)
@@ -100,9 +115,9 @@ class SlotWriter:
         for record in read_records(local, slot, "names"):
             if isinstance(record, Names):
                 self._inherited.update(record.names)
-        self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are dropped two seals later
+        self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are kept for one more file
         self._marks = marks_in([], read_records(local, slot, "marks"))
-        self._closed: deque[_Closed] = deque(_Closed(file.path, None, file.next) for file in old)
+        self._closed: deque[_Closed] = deque(_Closed(one.path, None, one.next, local.size(one.path)) for one in old)
         self._taken = {file.path: file for file in old}
         self._appended = 0
         self._file, self._path = self._create_wal()
@@ -110,7 +125,7 @@ class SlotWriter:
         self._file.sync()
         self._unsynced: list[File] = []
         self._synced = 0
-        self._names_file, self._names_path = self._begin_names()
+        self._names_file, self._names_path = self._begin_names({})
         self._names_written = True
         self._marks_file, self._marks_path = self._begin_marks()
         self._obsolete = [
@@ -158,19 +173,28 @@ class SlotWriter:
             self._ended[-1] += ended
             for client, _ in names:
                 self._inherited.pop(client, None)
-            position = self._names_file.position
-            try:
-                self._names_file.write(encode_record(Names(names, ended)))
-            except OSError as error:
-                if not is_disk_full(error):
-                    raise
-                self._names_file.cut(position)
-            self._names_written = True
+            self._write_names(Names(names, ended))
+
+    def _write_names(self, record: Names) -> None:
+        position = self._names_file.position
+        try:
+            self._names_file.write(encode_record(record))
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            self._names_file.cut(position)
+        self._names_written = True
 
     @property
     def open_bytes(self) -> int:
         """The size of the current write-ahead file, excluding its header."""
         return self._file.position - self._begun
+
+    @property
+    def closed_bytes(self) -> int:
+        """The total size of the closed write-ahead files that wait for conversion to Parquet."""
+        with self._mutex:
+            return sum(one.size for one in self._closed)
 
     @property
     def appended(self) -> int:
@@ -216,7 +240,9 @@ class SlotWriter:
                     self._local.remove(path)
                     raise
                 self._unsynced.append(self._file)
-                self._closed.append(_Closed(self._path, self._file, self.next))
+                ended = self._ended.popleft()
+                self._ended.append([])
+                self._closed.append(_Closed(self._path, self._file, self.next, self._file.position, ended))
                 self._file, self._path, self._begun, self._synced = file, path, begun, 0
         return bool(self._closed)
 
@@ -245,6 +271,7 @@ class SlotWriter:
             OSError: A disk operation failed. The call can be retried if the disk was full.
             FencedError: Another writer has taken over.
         """
+        self.log.publish()
         sealed = 0
         while self._closed:
             closed = self._closed[0]
@@ -276,6 +303,7 @@ class SlotWriter:
                     self.sealed_rows += segment.rows
                     self.sealed_segments += 1
                     self.sealed_bytes += segment.bytes
+            self.log.publish()
         self._save_marks(found)
         if found.damaged:
             kept = f"{self._folder}/damaged-{closed.path.rpartition('/')[2]}"
@@ -286,9 +314,8 @@ class SlotWriter:
         self._local.sync_folder(self._folder)
         self._taken.pop(closed.path, None)
         with self._mutex:
-            for client in self._ended.popleft():
+            for client in closed.ended:
                 self._names.pop(client, None)
-            self._ended.append([])
             if not self._taken:
                 self._inherited = {}
         if not self._taken:
@@ -339,18 +366,23 @@ class SlotWriter:
     def _begin_marks(self) -> tuple[File, str]:
         return self._begin("marks", encode_record(_marks(self._marks, self._marks.upto)))
 
-    def _begin_names(self) -> tuple[File, str]:
-        kept = {client: name for client, name in self._names.items() if client not in self._inherited}
-        return self._begin("names", encode_record(Names(list(kept.items()), [])))
+    def _begin_names(self, names: dict[int, str]) -> tuple[File, str]:
+        return self._begin("names", encode_record(Names(list(names.items()), [])))
 
     def _rewrite_names(self) -> None:
         if self._names_file.position <= REWRITE_BYTES + 4 * 40 * len(self._names):
             return
         with self._mutex:
-            before, path = self._names_file, self._names_path
-            self._names_file, self._names_path = self._begin_names()
+            saved = dict(self._names)
+        begun = self._begin_names(saved)  # syncs, so appends must not be locked out
+        before, path = self._names_file, self._names_path
+        with self._syncing:
+            with self._mutex:
+                self._names_file, self._names_path = begun
+                self._write_names(Names(list(self._names.items() - saved.items()), []))
+            self._names_file.sync()
             before.close()
-            self._local.remove(path)
+        self._local.remove(path)
 
     def _begin(self, kind: str, first: bytes) -> tuple[File, str]:
         """Atomically create a metadata file with one initial record, and open it for appending.

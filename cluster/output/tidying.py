@@ -10,6 +10,7 @@ row count and decoded size all are. Rows are copied one batch at a time. Unreada
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
@@ -20,9 +21,9 @@ import msgspec
 import pyarrow as pa
 
 from cluster.output.decoding import measure, read_batches
-from cluster.output.errors import OutputError
+from cluster.output.errors import ObjectStorageError, OutputError
 from cluster.output.manifest import Change, Segment
-from cluster.output.segments import ROW_GROUP
+from cluster.output.segments import ROW_GROUP, term_of
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
@@ -32,6 +33,8 @@ UNCOUNTED_ROWS = 16_384
 
 Even at 64 KiB per row, such a segment takes at most 1 GiB.
 """
+SWEEP_S = 600.0
+"""Interval between searches for segment files that a replaced writer or a failed upload has left behind."""
 SPLIT_AT = 4
 """A segment is split if its decoded size exceeds this multiple of `TidySettings.memory_bytes`."""
 
@@ -66,7 +69,7 @@ class Tidying:
         self._log = log
         self._settings = settings
         self._going: deque[tuple[float, str]] = deque()
-        self._swept = False
+        self._swept_s = -math.inf
         self.merged = 0
         self.expired = 0
         self.left: dict[str, str] = {}
@@ -78,11 +81,14 @@ class Tidying:
         `now_s` is the Unix time. With `everything`, any two adjacent small segments are merged. Read errors are
         recorded in `left`; write errors raise OSError or FencedError.
         """
+        self._log.publish()  # readers must learn that a file is replaced before the file is deleted
         self._unlink(now_s)
-        if not self._swept:
+        if now_s - self._swept_s >= SWEEP_S:
             self._sweep(now_s)
-            self._swept = True
-        return self._expire(now_s) or self._count() or self._merge(now_s, 2 if everything else MERGE_COUNT)
+            self._swept_s = now_s
+        worked = self._expire(now_s) or self._count() or self._merge(now_s, 2 if everything else MERGE_COUNT)
+        self._log.publish()
+        return worked
 
     @property
     def going(self) -> int:
@@ -91,7 +97,8 @@ class Tidying:
 
     def _unlink(self, now_s: float) -> None:
         while self._going and self._going[0][0] <= now_s:
-            self._log.disk.remove(self._going.popleft()[1])
+            self._log.disk.remove(self._going[0][1])
+            self._going.popleft()
 
     def _delete_later(self, paths: list[str], now_s: float) -> None:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
@@ -99,15 +106,17 @@ class Tidying:
     def _sweep(self, now_s: float) -> None:
         """Schedule the deletion of orphaned segment files.
 
-        These are files that an earlier writer left behind and that the manifest does not list.
+        An orphan is a file of this writer or an earlier one that the manifest does not list. Files of later writers
+        are kept, because this writer may have been replaced without knowing it.
         """
-        known = self._log.manifest.segments
+        known = self._log.manifest.segments.keys() | {path for _, path in self._going}
         mine = f"{self._log.slot:05d}-"
         for folder in self._log.disk.names(""):
             if folder.startswith("date="):
                 names = self._log.disk.names(folder)
                 left = [f"{folder}/{name}" for name in names if name.removeprefix("_").startswith(mine)]
-                self._delete_later([path for path in left if path not in known], now_s)
+                orphans = [path for path in left if path not in known and term_of(path) <= self._log.term]
+                self._delete_later(orphans, now_s)
 
     def _expire(self, now_s: float) -> bool:
         settings, manifest = self._settings, self._log.manifest
@@ -139,6 +148,8 @@ class Tidying:
             return False
         try:
             taken = measure(self._log.disk, one)
+        except ObjectStorageError:
+            raise  # the segment is not to blame
         except (OutputError, OSError, MemoryError) as error:
             self.left[one.path] = _reason(error)
             return True
@@ -184,6 +195,8 @@ class Tidying:
                     table = pa.Table.from_batches([batch])
                     del batch  # free it before the next batch is decoded
                     yield table
+            except ObjectStorageError:
+                raise  # the segment is not to blame
             except (OutputError, OSError, MemoryError) as error:
                 raise _UnreadableError(one, _reason(error)) from error
 

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cluster.output.disk import Disk
+from cluster.output.disk import Disk, ReadableDisk
 from cluster.output.errors import OffsetsGoneError, OutputError
-from cluster.output.manifest import FOLDER, Segment, slot_folder, slot_named
+from cluster.output.manifest import Segment, slot_folder, slots_in
 from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log
 from cluster.output.rows import int64s
@@ -49,14 +49,14 @@ class Verified(NamedTuple):
         return [one for one in self.findings if one.problem]
 
 
-def verify(disk: Disk, local: Disk | None = None) -> Verified:
+def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
     """Check a log's integrity. `local` is the disk with the write-ahead files, by default `disk`."""
     findings: list[Finding] = []
     log = Log(disk)
     rows = segments = 0
     publications = _Publications()
     listed: set[str] = set()
-    for slot in sorted(slot for name in disk.names(FOLDER) if (slot := slot_named(name)) is not None):
+    for slot in slots_in(disk):
         try:
             log.refresh_slot(slot)
         except OutputError as error:
@@ -206,7 +206,7 @@ def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray
             yield (names.dictionary[name].as_py(), int(instances.dictionary[instance].as_py())), sequences[group]
 
 
-def _check_left(disk: Disk, local: Disk, log: Log, listed: set[str]) -> Iterator[Finding]:
+def _check_left(disk: Disk, local: ReadableDisk, log: Log, listed: set[str]) -> Iterator[Finding]:
     for folder in disk.names(""):
         if folder.startswith("date="):
             for name in disk.names(folder):

@@ -25,9 +25,9 @@ import msgspec
 
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages.matched import Matched
-from cluster.output.disk import Disk
+from cluster.output.disk import ReadableDisk
 from cluster.output.errors import OutputError
-from cluster.output.manifest import FOLDER, read_newest, slot_folder, slot_named
+from cluster.output.manifest import read_newest, slot_folder, slots_in
 
 MAGIC = b"\xabKW\x01"
 _HEAD = struct.Struct("<4sII")
@@ -179,7 +179,7 @@ class WalFile:
     """Number of bytes discarded at the end of the file."""
 
 
-def read_wal(disk: Disk, slot: int, sealed: int) -> list[WalFile]:
+def read_wal(disk: ReadableDisk, slot: int, sealed: int) -> list[WalFile]:
     """Recover an exit point's write-ahead files in offset order, skipping files that are deleted meanwhile.
 
     `sealed` is the first offset that is not yet in a segment.
@@ -228,7 +228,7 @@ def _discard_after_tear(files: list[WalFile], sealed: int) -> None:
         end = file.next
 
 
-def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
+def read_wal_file(disk: ReadableDisk, slot: int, path: str) -> WalFile:
     """Read one write-ahead file, without checking whether a later writer has superseded its rows.
 
     Raises:
@@ -255,13 +255,11 @@ def read_wal_file(disk: Disk, slot: int, path: str) -> WalFile:
     return file
 
 
-def read_records(disk: Disk, slot: int, kind: str) -> list[Record]:
+def read_records(disk: ReadableDisk, slot: int, kind: str) -> list[Record]:
     """Read an exit point's saved client ids (`kind` "names") or publishers' last sequence numbers ("marks")."""
     folder = slot_folder(slot)
     for _ in range(5):
-        named = [(parts[1:], name) for name in disk.names(folder) if (parts := file_named(name)) and parts[0] == kind]
-        newest = {term: name for (term, _), name in sorted(named)}
-        chosen = [newest[term] for term in sorted(newest)]
+        chosen = [name for name in disk.names(folder) if (parts := file_named(name)) and parts[0] == kind]
         try:
             return [
                 place.record
@@ -288,13 +286,10 @@ def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMark
     return marks
 
 
-def read_marks(disk: Disk, segments: Disk | None = None) -> WrittenMarks:
+def read_marks(disk: ReadableDisk, segments: ReadableDisk | None = None) -> WrittenMarks:
     """Read each publisher's last written sequence number from the logs of all exit points."""
     marks = WrittenMarks()
-    for name in disk.names(FOLDER):
-        slot = slot_named(name)
-        if slot is None:
-            continue
+    for slot in slots_in(disk):
         # Read the write-ahead files before the marks, because a file's marks are saved before it is deleted.
         files = read_wal(disk, slot, read_newest(segments or disk, slot).next)
         marks.merge(marks_in(files, read_records(disk, slot, "marks")))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import struct
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
 import msgspec
@@ -78,12 +78,15 @@ class Story:
 
     def go_on(self, disk: Disk, operations: int) -> None:
         """Open a writer, then append, sync, seal and merge at random until `operations` disk operations or a crash."""
-        rng = self.rng
         self.incarnation += 1
         writer = SlotWriter(disk, disk, 1, Claim("run", self.incarnation), SETTINGS)
+        self.drive(writer, lambda: disk.operations < operations)
+
+    def drive(self, writer: SlotWriter, goes_on: Callable[[], bool]) -> None:
+        rng = self.rng
         self.stored = len(self.written)  # recovered rows are already on disk
         writer.name_clients([(CLIENT, "lab")], [])
-        while disk.operations < operations:
+        while goes_on():
             what = rng.random()
             if what < 0.6:
                 batch = []

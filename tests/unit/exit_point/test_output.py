@@ -294,7 +294,7 @@ def test_the_output_is_not_read_until_every_exit_point_has_stopped_writing() -> 
     bench.told(COORDINATOR_PEER, Recover(2, list(VIEW.members), VIEW.owners, []))
     assert not bench.take(ReadOutput)
     bench.told(COORDINATOR_PEER, Rebuild(2, []))
-    assert bench.take(ReadOutput) == [ReadOutput()]
+    assert bench.take(ReadOutput) == [ReadOutput(2, tuple(VIEW.exit_points))]
 
 
 def test_after_a_recovery_what_is_written_is_released_and_not_written_again() -> None:

@@ -1,0 +1,168 @@
+"""Selects where the matched output keeps its write-ahead files: in a local folder, or in the store (PostgreSQL)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Protocol
+
+from actors.storage.waiting import Retry, once
+from cluster.config import Config
+from cluster.exit_point.marks import WrittenMarks
+from cluster.messages import ReadOutput
+from cluster.output import adopting
+from cluster.output.adopting import Adopted, Compacted
+from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
+from cluster.output.errors import OutputError
+from cluster.output.manifest import Claim, slot_folder
+from cluster.output.s3 import with_parameters
+from cluster.output.slot_writer import SlotWriter
+from cluster.output.tidying import TidySettings
+from cluster.output.write_ahead import read_marks
+
+
+class OutputStorage(Protocol):
+    """The matched output of a whole cluster. All methods block, and raise OutputError, StoreError or OSError."""
+
+    @property
+    def disk(self) -> Disk:
+        """The location of the Parquet segments and of the manifests that readers use."""
+
+    @property
+    def write_ahead(self) -> ReadableDisk:
+        """The location of the write-ahead files."""
+
+    def join(self) -> ExitStack:
+        """Mark the output as in use by a starting cluster, until the result is closed."""
+
+    def take_over(self, slot: int, claim: Claim, settings: TidySettings, retry: Retry) -> OwnedLog:
+        """Become the writer of an exit point's log. `retry` is applied to each commit to the store."""
+
+    def seal_ended(self, wait_s: float = 0.0) -> Adopted:
+        """Convert the write-ahead files that a stopped cluster left to Parquet.
+
+        A caller that has just stopped the cluster passes `wait_s`, the time to wait for its processes to exit.
+        """
+
+    def compact(self, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
+        """Convert write-ahead files to Parquet and merge small segments, in every log that has no writer."""
+
+    def close(self) -> None: ...
+
+
+class OwnedLog(Protocol):
+    """The log of one exit point, as held by that exit point's process."""
+
+    @property
+    def writer(self) -> SlotWriter: ...
+
+    def keep_alive(self) -> None:
+        """Show other processes that this owner is alive. Called several times a second."""
+
+    def prepare_marks(self, request: ReadOutput) -> bool:
+        """Sync this log, and return whether `marks` now covers the final rows of all logs. If not, call again."""
+
+    def marks(self) -> WrittenMarks:
+        """Return the last sequence number written for each publisher, across the logs of all exit points."""
+
+    def adopt(self, active: Collection[int] | None) -> Adopted:
+        """Convert the write-ahead files of exit points that no longer exist to Parquet. Called regularly.
+
+        `active` lists the current exit points after a start or a recovery, and is otherwise None.
+        """
+
+    def close(self) -> None: ...
+
+
+def open_storage(config: Config, read_retry: Retry = once) -> OutputStorage:
+    """Open the configured matched output. `read_retry` is applied to each read from the store. Raises OutputError."""
+    disk, local = output_places(config)
+    if config.store.url is None:
+        return LocalOutput(disk, local)
+    from actors.storage.store_output import StoreOutput  # needs psycopg
+
+    return StoreOutput(config, disk, local, read_retry)
+
+
+def output_location(config: Config) -> str:
+    """Return the matched output's absolute path, or its URI with the configured S3 settings as parameters."""
+    output = config.output
+    assert output.path is not None, "no output is configured"
+    if "://" not in output.path:
+        return str(config.directory / Path(output.path).expanduser())
+    if not output.path.startswith("s3://"):
+        return output.path
+    settings = {"endpoint_override": output.endpoint, "region": output.region}
+    return with_parameters(output.path, settings | {"credentials_file": output.credentials_file})
+
+
+def output_places(config: Config) -> tuple[Disk, LocalDisk]:
+    """Return where the Parquet segments are stored, and where the write-ahead files are stored without a store.
+
+    For a local path they are the same. Raises OutputError if the location cannot be opened.
+    """
+    path = config.output.path
+    assert path is not None, "no output is configured"
+    if "://" not in path:
+        disk = LocalDisk(output_location(config))
+        return disk, disk
+    try:
+        return open_disk(output_location(config)), LocalDisk(config.directory / "output")
+    except (ValueError, ImportError, OSError) as error:
+        raise OutputError(f"cannot be opened: {error}", file=path) from error
+
+
+class LocalOutput:
+    """An OutputStorage whose write-ahead files are in a local folder. File locks show which logs are in use."""
+
+    def __init__(self, disk: Disk, write_ahead: LocalDisk) -> None:
+        self.disk = disk
+        self.write_ahead = write_ahead
+
+    def join(self) -> ExitStack:
+        return adopting.join(self.write_ahead)
+
+    def take_over(self, slot: int, claim: Claim, settings: TidySettings, retry: Retry) -> OwnedLog:
+        with self.join() as locks:
+            owner = self.write_ahead.owned(f"{slot_folder(slot)}/owner")
+            if owner is not None:  # None while the previous incarnation is still exiting
+                locks.enter_context(owner)
+            writer = SlotWriter(self.disk, self.write_ahead, slot, claim, settings)
+            return _LocalLog(self, writer, claim.run, locks.pop_all())
+
+    def seal_ended(self, wait_s: float = 0.0) -> Adopted:
+        return adopting.seal_ended(self.disk, self.write_ahead, wait_s)
+
+    def compact(self, below_bytes: int, to_bytes: int, grace_s: float) -> dict[int, Compacted]:
+        return adopting.compact(self.disk, self.write_ahead, below_bytes, to_bytes, grace_s)
+
+    def close(self) -> None:
+        """Do nothing, because no file stays open."""
+
+
+class _LocalLog:
+    def __init__(self, output: LocalOutput, writer: SlotWriter, run: str, locks: ExitStack) -> None:
+        self.writer = writer
+        self._output = output
+        self._run = run
+        self._locks = locks
+
+    def keep_alive(self) -> None:
+        """Do nothing, because the file locks show that this process is alive."""
+
+    def prepare_marks(self, request: ReadOutput) -> bool:
+        self.writer.sync()
+        return True  # other exit points' appends are visible even before they are synced
+
+    def marks(self) -> WrittenMarks:
+        return read_marks(self._output.write_ahead, self._output.disk)
+
+    def adopt(self, active: Collection[int] | None) -> Adopted:
+        if active is None:
+            return Adopted(0, {})
+        return adopting.adopt(self._output.disk, self._output.write_ahead, self._run, active)
+
+    def close(self) -> None:
+        with self._locks:
+            self.writer.close()

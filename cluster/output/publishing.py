@@ -1,0 +1,50 @@
+"""Copies an exit point's manifest (its list of Parquet segments) from the store to object storage, for readers.
+
+Object storage cannot refuse a writer that was replaced, and may execute a request long after the writer has given up on
+it. Nothing that a writer sends there can therefore be allowed to do harm at any later time:
+
+* A copy shows only what the store has committed, and the store refuses the commits of a replaced writer.
+* Each copy has a new name, `manifest-TERM-NUMBER`. Readers use the highest name, so a late copy is ignored.
+* A writer deletes only copies with lower names than its own, segments that a commit has removed, and uncommitted
+  segments of its own or an earlier term. No later manifest can list any of those files.
+"""
+
+from __future__ import annotations
+
+from cluster.output.disk import Disk, write_whole
+from cluster.output.errors import ObjectStorageError
+from cluster.output.manifest import Manifest, encode_line, manifest_name, manifest_named, read_newest, slot_folder
+
+
+class ManifestPublisher:
+    """Publishes the manifest of one writer (term) of one exit point's log."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._number = 0
+        self._published: tuple[int, int] | None = None
+
+    def publish(self, manifest: Manifest) -> None:
+        """Upload a committed manifest, unless it is unchanged since the last successful call. Raises OSError."""
+        version = manifest.lines, manifest.chain
+        if version == self._published:
+            return
+        if not self._number:
+            self._check_not_ahead(manifest)
+        folder = slot_folder(manifest.slot)
+        self._number += 1
+        name = manifest_name(manifest.term, self._number)
+        write_whole(self._disk, folder, name, encode_line(manifest.checkpoint(), 0)[0])
+        older = [one for one in self._disk.names(folder) if manifest_named(one) and one < name]
+        for old in older[:-1]:  # a reader may just have listed the previous copy
+            self._disk.remove(f"{folder}/{old}")
+        self._published = version
+
+    def _check_not_ahead(self, manifest: Manifest) -> None:
+        """Refuse to continue a log of which the store has an outdated manifest, as after a restore from a backup."""
+        found = read_newest(self._disk, manifest.slot)
+        if found.term >= manifest.term or found.next > manifest.next:
+            raise ObjectStorageError(
+                f"{self._disk}: slot {manifest.slot} has a newer manifest than the store: another writer has taken "
+                "over, or the store was restored from a backup and needs a new output.path"
+            )

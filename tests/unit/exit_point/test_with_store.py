@@ -1,0 +1,54 @@
+"""With a store, nothing may depend on a row of the matched output until the row is committed."""
+
+from cluster.config import Config, OutputSettings, StoreSettings
+from cluster.exit_point.marks import WrittenMarks
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    AppendOutput,
+    Deliver,
+    Delivered,
+    EpochEnd,
+    OutputMarks,
+    Peer,
+    Rebuild,
+    Rebuilt,
+    Recover,
+    Send,
+    Stored,
+)
+from tests.unit.exit_point import test_changes as changes
+from tests.unit.exit_point.test_exit_point import PUBLISHER, result, run
+from tests.unit.exit_point.test_output import ANN, VIEW, Bench
+
+CONFIG = Config(output=OutputSettings(path="s3://city/matched"), store=StoreSettings("postgresql://db/city"))
+
+
+def test_an_ordinary_acknowledgement_waits_for_the_commit():
+    bench = Bench(CONFIG)
+    bench.join(result([run()], {0: {ANN: [1]}}))
+    (append,) = bench.take(AppendOutput)
+    (delivery,) = bench.sent(Deliver)
+    bench.told(Peer(CONNECTION_POINT, 0), Delivered([token for *_, token in delivery.runs]))
+    assert append.sync
+    assert bench.acknowledged() == []
+    bench.feed(Stored(append.number))
+    assert bench.acknowledged() == [(PUBLISHER, 1, [])]
+
+
+def test_publishers_are_handed_over_only_after_their_rows_are_committed():
+    bench = changes.Bench(changes.EXIT_POINTS, slot=1, config=CONFIG)
+    (append,) = bench.join(1, 0, 1, run(changes.moving(1, 2)))
+    assert bench.end(1) + bench.end(0, 2) == []
+    assert Send(Peer(CONNECTION_POINT, 0), EpochEnd(2)) in bench.machine.handle(Stored(append.number))
+
+
+def test_marks_that_were_read_for_an_earlier_recovery_do_not_end_a_later_one():
+    bench = Bench(CONFIG)
+    for epoch in (2, 3):
+        bench.told(COORDINATOR_PEER, Recover(epoch, list(VIEW.members), VIEW.owners, []))
+        bench.told(COORDINATOR_PEER, Rebuild(epoch, []))
+    bench.feed(OutputMarks(WrittenMarks(), 2))
+    assert bench.sent(Rebuilt) == []
+    bench.feed(OutputMarks(WrittenMarks(), 3))
+    assert bench.sent(Rebuilt) == [Rebuilt(3)]

@@ -1,0 +1,116 @@
+"""The S3 settings, and every reader but Spark against a real S3-compatible server."""
+
+import asyncio
+import contextlib
+import json
+import random
+import socket
+import uuid
+
+import pytest
+import yaml
+from click.testing import CliRunner
+
+from actors.cli import main
+from actors.commands.output import config_for
+from actors.storage import store_output
+from actors.storage.output_storage import open_storage, output_location
+from actors.web.history import History
+from cluster.config import config_from, load_config
+from cluster.errors import ConfigError
+from cluster.output.disk import open_disk
+from cluster.output.errors import ObjectStorageError
+from cluster.output.rows import Row
+from tests.properties.test_output import Story
+from tests.unit.output.store.test_crashes import append, seal, take_over
+from tests.web.test_history import ACCEPTED_US, reading, values
+from tests.written_rows import write_rows
+
+
+@pytest.fixture(autouse=True)
+def no_ambient_credentials(monkeypatch):
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE"):
+        monkeypatch.delenv(name, raising=False)
+
+
+def config_file(folder, endpoint, access_key="key", secret_key="secret", **more):
+    keys = f"[default]\naws_access_key_id = {access_key}\naws_secret_access_key = {secret_key}\n"
+    (folder / "s3.ini").write_text(keys)
+    output = {"path": f"s3://city/{uuid.uuid4().hex}", "endpoint": endpoint, "region": "us-east-1"}
+    document = {"data_directory": "data", "output": output | {"credentials_file": "s3.ini", "all": True}, **more}
+    (folder / "city.yaml").write_text(yaml.safe_dump(document))
+    return str(folder / "city.yaml")
+
+
+def test_a_given_place_gets_only_the_settings_that_belong_to_it(tmp_path):
+    path = config_file(tmp_path, "http://127.0.0.1:1", store={"url": "postgresql://127.0.0.1:1/city"})
+    config = load_config(path)
+    parameters = f"?endpoint_override=http://127.0.0.1:1&region=us-east-1&credentials_file={tmp_path}/s3.ini"
+    assert output_location(config) == config.output.path + parameters
+    assert config_for(f"{config.output.path}/", path) == config
+    for place, expected in (("s3://city/old", parameters), ("s3://town/old", ""), ("s3://city/a?region=b", "")):
+        chosen = config_for(place, path)
+        assert (output_location(chosen), chosen.store.url) == (place + expected, None)
+
+
+def test_s3_settings_need_an_s3_path():
+    with pytest.raises(ConfigError, match=r"output\.endpoint: has no effect"):
+        config_from({"output": {"path": "output", "endpoint": "http://127.0.0.1:1"}})
+
+
+def test_a_refused_connection_and_bad_credentials_files_are_reported(tmp_path):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        location = output_location(load_config(config_file(tmp_path, f"http://127.0.0.1:{closed.getsockname()[1]}")))
+        with pytest.raises(ObjectStorageError, match=r"^s3://city/.*NETWORK_CONNECTION"):
+            open_disk(location).names("")
+        (tmp_path / "s3.ini").write_text("hunter2")
+        with pytest.raises(ObjectStorageError, match=r"must have a section \[default\]") as raised:
+            open_disk(location).names("")
+        assert "hunter2" not in str(raised.value)
+        (tmp_path / "s3.ini").unlink()
+        with pytest.raises(ObjectStorageError, match="No such file"):
+            open_disk(location).read("file")
+
+
+@pytest.mark.slow
+def test_the_commands_work_from_a_machine_without_data(s3, store_url, tmp_path, monkeypatch):
+    path = config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key, store={"url": store_url})
+
+    def run(*arguments):
+        done = CliRunner().invoke(main, ["output", *arguments, "--config", path], catch_exceptions=False)
+        assert done.exit_code == 0, done.output
+        return done.stdout.splitlines()
+
+    story = Story(random.Random(1))
+    with contextlib.closing(open_storage(load_config(path))) as storage:
+        writer = take_over(storage, 1).writer
+        append(writer, story, 1)
+        seal(writer)
+        sealed = len(story.written)
+        append(writer, story, 1)
+        writer.sync()
+    assert run("ls")[-1] == f"slot 1: offsets 0 up to before {sealed}"
+    assert run("verify")[0].endswith(f"{len(story.written) - sealed} rows wait to be sealed")
+    monkeypatch.setattr(store_output, "ABANDONED_S", 0.0)
+    assert [(row["publisher"], row["sequence"]) for row in map(json.loads, run("tail", "-n", "99"))] == story.written
+    assert run("compact") == ["slot 1: 0 rows sealed, 2 segments are 1"]
+    assert run("verify") == [f"{len(story.written)} rows in 1 segment, 0 problems"]
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.slow
+def test_the_history_is_read_from_s3(s3, tmp_path):
+    config = load_config(config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key))
+    rows = [Row(0, 1, "city", 1, n, None, ACCEPTED_US, ACCEPTED_US, reading(3600 * n, n), [], []) for n in (1, 2)]
+    write_rows(open_disk(output_location(config)), 0, rows)
+    with contextlib.closing(History(config, ["no2"])) as history:
+        assert asyncio.run(values(history)) == [1, 2]
+
+
+@pytest.mark.slow
+def test_a_wrong_key_is_reported(s3, tmp_path):
+    config = load_config(config_file(tmp_path, s3.endpoint, s3.access_key, "wrong"))
+    with pytest.raises(ObjectStorageError, match=r"SIGNATURE|ACCESS_DENIED"):
+        open_disk(output_location(config)).names("")
