@@ -1,0 +1,172 @@
+"""SDK and MQTT clients that publish and receive numbered readings through the load balancer, with TLS and a login."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+import math
+import threading
+from collections.abc import AsyncIterator
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+import paho.mqtt.client as paho
+from paho.mqtt.enums import CallbackAPIVersion
+
+from bench.machines.hosts import PUBLIC_ADDRESS, enter_client_network
+from bench.machines.ledger import Ledger
+from cluster import connect
+
+USER = "bench"
+SDK_PORT, MQTT_PORT = 7400, 8883
+MARKER = "reading-in-the-clear"
+"""A text in every reading, to search for in captured packets."""
+INTERVAL_S = 0.1
+"""The time between an acknowledgement and a publisher's next reading. No measured pause is shorter."""
+EXPIRES_S = 86_400
+
+SDK_PUBLISHERS = ("sdk-0", "sdk-1")
+MQTT_PUBLISHERS = {"qos-1": 1, "qos-2": 2}
+SDK_SUBSCRIBERS = ("durable-0", "durable-1", "durable-2")
+MQTT_SUBSCRIBERS = ("persistent",)
+RARE = 50
+"""Every RARE-th reading of an SDK publisher is retained, and queued for a session that is offline until the end."""
+
+
+class Clients:
+    """Runs the clients on a thread of their own, in the clients' network namespace."""
+
+    def __init__(self) -> None:
+        self.ledger = Ledger([*SDK_PUBLISHERS, *MQTT_PUBLISHERS], [*SDK_SUBSCRIBERS, *MQTT_SUBSCRIBERS])
+        self._loop = asyncio.new_event_loop()
+        self._stack = contextlib.AsyncExitStack()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._publishers: list[asyncio.Task[None]] = []
+        self._is_publishing = True
+        self._password = self._ca = ""
+        entered: Future[None] = Future()
+
+        def run() -> None:
+            try:
+                enter_client_network()
+            except Exception as error:
+                entered.set_exception(error)
+            else:
+                entered.set_result(None)
+                self._loop.run_forever()
+
+        threading.Thread(target=run, daemon=True).start()
+        entered.result()
+
+    def start(self, password: str, ca: Path, timeout_s: float) -> None:
+        self._password, self._ca = password, str(ca)
+        asyncio.run_coroutine_threadsafe(self._start(), self._loop).result(timeout_s)
+
+    def check(self) -> None:
+        """Raise the exception that ended a client, if any did."""
+        for task in self._tasks + self._publishers:
+            if task.done():
+                task.result()
+
+    def finish(self, timeout_s: float) -> dict[str, int]:
+        """Stop publishing, and return how many readings are missing from the offline session and the retained ones."""
+        return asyncio.run_coroutine_threadsafe(self._finish(timeout_s), self._loop).result(3 * timeout_s)
+
+    async def _start(self) -> None:
+        async with self._connect("offline", durable=True) as offline:
+            await offline.subscribe("rare == true")
+        for name in SDK_SUBSCRIBERS:
+            client = await self._stack.enter_async_context(self._connect(name, durable=True))
+            self._tasks.append(asyncio.create_task(self._receive(name, await client.subscribe("n >= 0"))))
+        for name in MQTT_SUBSCRIBERS:
+            await self._subscribe_mqtt(name)
+        self._publishers += [asyncio.create_task(self._publish(name)) for name in SDK_PUBLISHERS]
+        self._publishers += [asyncio.create_task(self._publish_mqtt(*device)) for device in MQTT_PUBLISHERS.items()]
+
+    async def _finish(self, timeout_s: float) -> dict[str, int]:
+        self._is_publishing = False
+        await asyncio.gather(*self._publishers)
+        due = {(name, n) for name in SDK_PUBLISHERS for n in range(0, self.ledger.sent[name].acknowledged, RARE)}
+        missing = {}
+        async with self._connect("offline", durable=True) as client:
+            missing["offline_session"] = await _count_missing(due, await client.subscribe("rare == true"), timeout_s)
+        async with self._connect("late") as client:
+            retained = await client.subscribe("rare == true", initial="valid")
+            missing["retained"] = await _count_missing(due, retained, timeout_s)
+        return missing
+
+    def _connect(self, name: str, *, durable: bool = False) -> Any:
+        url = f"kittiwakes://{PUBLIC_ADDRESS}:{SDK_PORT}"
+        session: dict[str, Any] = {"durable": True, "expires": EXPIRES_S} if durable else {}
+        return connect(url, client_id=f"/{name}", user=USER, password=self._password, ca=self._ca, **session)
+
+    async def _receive(self, name: str, subscription: AsyncIterator[Any]) -> None:
+        async for notification in subscription:
+            reading = notification.attributes
+            self.ledger.streams[name, reading["source"]].add(reading["n"], notification.redelivered)
+
+    async def _publish(self, name: str) -> None:
+        async with self._connect(name) as client:
+            for number in itertools.takewhile(lambda _: self._is_publishing, itertools.count()):
+                is_rare = number % RARE == 0
+                await client.publish(
+                    _reading(name, number) | {"rare": is_rare}, valid_for=math.inf if is_rare else None
+                )
+                self.ledger.sent[name].acknowledged += 1
+                await asyncio.sleep(INTERVAL_S)
+
+    async def _connect_mqtt(self, name: str) -> paho.Client:
+        """Connect a device with a persistent session, which reconnects half a second after losing its connection."""
+        client = paho.Client(CallbackAPIVersion.VERSION2, f"{USER}/{name}", clean_session=False)
+        client.username_pw_set(USER, self._password)
+        client.tls_set(self._ca)
+        client.reconnect_delay_set(0.5, 0.5)  # type: ignore[arg-type]  # paho annotates whole seconds
+        client.connect_async(PUBLIC_ADDRESS, MQTT_PORT)
+        client.loop_start()
+        while not client.is_connected():
+            await asyncio.sleep(0.01)
+        return client
+
+    async def _subscribe_mqtt(self, name: str) -> None:
+        def receive(_client: object, _data: object, message: paho.MQTTMessage) -> None:
+            reading = json.loads(message.payload)
+            self.ledger.streams[name, reading["source"]].add(reading["n"], bool(message.dup))
+
+        client = await self._connect_mqtt(name)
+        subscribed = asyncio.Event()
+        client.on_message = receive
+        client.on_subscribe = lambda *_: self._loop.call_soon_threadsafe(subscribed.set)
+        client.subscribe("readings/#", qos=1)
+        await subscribed.wait()
+
+    async def _publish_mqtt(self, name: str, qos: int) -> None:
+        sent = self.ledger.sent[name]
+        client = await self._connect_mqtt(name)
+        acknowledged = asyncio.Event()
+        client.on_publish = lambda *_: self._loop.call_soon_threadsafe(acknowledged.set)
+        if qos == 1:
+            client.on_disconnect = lambda *_: sent.resent.add(sent.acknowledged)
+        while self._is_publishing:
+            acknowledged.clear()
+            client.publish(f"readings/{name}", json.dumps(_reading(name, sent.acknowledged)), qos)
+            await acknowledged.wait()
+            sent.acknowledged += 1
+            await asyncio.sleep(INTERVAL_S)
+
+
+def _reading(source: str, number: int) -> dict[str, Any]:
+    return {"topic": f"readings/{source}", "source": source, "n": number, "marker": MARKER}
+
+
+async def _count_missing(due: set[tuple[str, int]], subscription: AsyncIterator[Any], timeout_s: float) -> int:
+    missing = set(due)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            async for notification in subscription:
+                missing.discard((notification.attributes["source"], notification.attributes["n"]))
+                if not missing:
+                    break
+    return len(missing)

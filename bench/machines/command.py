@@ -1,0 +1,187 @@
+"""Measure what clients lose, and how long they wait, when a cluster of several machines loses one.
+
+    sudo .venv/bin/python -m bench.machines --json
+    sudo .venv/bin/python -m bench.machines --plan wipe:coordinator,cut:node2,wipe:head --logs /tmp/logs
+
+Ray's head and three nodes run in namespaces of their own and share no directory. PostgreSQL, Redis, HAProxy and
+SeaweedFS run beside them. The SDK and MQTT clients can reach only HAProxy. See faults.py for the faults. A fault lasts
+until every subscriber receives from every publisher again, and the next begins when the cluster has repaired itself.
+
+    pause_s       the longest gap between one publisher's readings at one subscriber, until the fault is repaired
+    return_s      the same after the repair, while the machine rejoins and gets its share of the processes
+    lost          acknowledged readings that a subscriber never received
+    duplicated    repeated deliveries without the `redelivered` flag or MQTT's DUP flag
+    redelivered   repeated deliveries with such a flag, or of a QoS 1 message that its device sent twice
+    out_of_order  readings that arrived after a later reading of the same publisher
+    missing       readings that an offline session, the retained readings or the matched output lack at the end
+    capture       readings found in the packets between machines, and as a control in those to PostgreSQL (no TLS)
+
+The exit status is 1 if a reading was lost, missing, duplicated, out of order or visible between machines.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import inspect
+import itertools
+import json
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from bench.common.environment import environment
+from bench.machines import faults
+from bench.machines.capture import Capture
+from bench.machines.clients import MARKER, Clients
+from bench.machines.hosts import BRIDGE_ADDRESS, Host, isolate
+from bench.machines.site import Site, install, start_cluster
+
+WRONG = ("lost", "duplicated", "out_of_order")
+
+
+def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        "bench.machines", description=inspect.cleandoc(__doc__), formatter_class=argparse.RawTextHelpFormatter
+    )
+    parser.add_argument("--faults", type=int, default=33, help="how many faults of the standard schedule to inject")
+    parser.add_argument("--plan", help="faults as KIND:HOST,...; HOST is head, node1, node2, node3 or coordinator")
+    parser.add_argument("--hold", type=float, default=5.0, help="the shortest duration of a fault, in seconds")
+    parser.add_argument("--timeout", type=float, default=120.0, help="how long to wait for each step, in seconds")
+    parser.add_argument("--logs", type=Path, help="a new folder in which to keep the hosts' logs and disks")
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
+    return parser.parse_args(arguments)
+
+
+class Trial:
+    """Injects faults into a running cluster, and records their effect on the clients."""
+
+    def __init__(self, site: Site, clients: Clients, options: argparse.Namespace) -> None:
+        self._site = site
+        self._clients = clients
+        self._ledger = clients.ledger
+        self._options = options
+        self._status: dict[str, Any] = {}
+
+    def run(self) -> dict[str, Any]:
+        site = self._site
+        start_cluster(site)
+        captures = {
+            "between_machines": Capture(f"tcp and not host {BRIDGE_ADDRESS}", MARKER),
+            "to_postgresql": Capture(f"tcp port {site.postgres.address[1]}", MARKER),
+        }
+        self._wait_until_repaired()
+        self._clients.start(site.password, site.image / "ca.pem", self._options.timeout)
+        self._wait_for_service()
+        marks, rows = [dict.fromkeys(self._ledger.sent, 0)], []
+        for name, host in self._plan():
+            rows.append(self._inject(name, host))
+            marks.append(self._ledger.mark())
+            print(rows[-1], file=sys.stderr)
+        self._wait_for_service()
+        missing = self._clients.finish(self._options.timeout) | {"output": self._missing_from_output()}
+        marks[-1] = self._ledger.mark()
+        for row, (first, last) in zip(rows, itertools.pairwise(marks), strict=True):
+            row |= self._ledger.count(first, last)
+        return {
+            "faults": rows,
+            "acknowledged": sum(marks[-1].values()),
+            **self._ledger.count(marks[0], marks[-1]),
+            "missing": missing,
+            "capture": {name: capture.stop() for name, capture in captures.items()},
+        }
+
+    def _plan(self) -> Iterator[tuple[str, Host]]:
+        if self._options.plan is None:
+            yield from itertools.islice(faults.schedule(self._site), self._options.faults)
+            return
+        hosts = (self._site.head, *self._site.nodes)
+        for step in self._options.plan.split(","):
+            name, _, wanted = step.partition(":")
+            yield name, next(host for host in hosts if wanted in (host.name, self._role_of(host)))
+
+    def _role_of(self, host: Host) -> str:
+        if host is self._site.head:
+            return "head"
+        return "coordinator" if self._status["coordinator"]["host"] == host.address else "node"
+
+    def _inject(self, name: str, host: Host) -> dict[str, Any]:
+        kind = faults.KINDS[name]
+        row: dict[str, Any] = {"fault": name, "host": host.name, "role": self._role_of(host)}
+        begin = time.monotonic()
+        with kind.inject(self._site, host):
+            time.sleep(self._options.hold)
+            if not kind.stops_service:
+                self._wait_for_service()
+            repair = time.monotonic()
+        if kind.stops_service:
+            begin = time.monotonic()
+            self._wait_for_service()
+            repair = time.monotonic()
+        self._wait_until_repaired()
+        self._wait_for_service()
+        end = time.monotonic()
+        times = {"pause_s": self._ledger.pause_s(begin, repair), "return_s": self._ledger.pause_s(repair, end)}
+        return row | {key: round(value, 1) for key, value in (times | {"took_s": end - begin}).items()}
+
+    def _wait_for_service(self) -> None:
+        mark = self._ledger.mark()
+        self._wait("every subscriber receives from every publisher", lambda: self._ledger.has_passed(mark), 0.1)
+
+    def _wait_until_repaired(self) -> None:
+        """Wait until every node has a connection point and its spare processes, and a standby coordinator runs."""
+        asked = itertools.cycle(self._site.nodes)
+
+        def is_repaired() -> bool:
+            with contextlib.suppress(RuntimeError):  # no coordinator answers yet
+                self._status = self._site.status(next(asked))
+                return _is_whole(self._status, len(self._site.nodes))
+            return False
+
+        self._wait("the cluster has repaired itself", is_repaired, 1.0)
+
+    def _wait(self, what: str, condition: Callable[[], bool], interval_s: float) -> None:
+        deadline = time.monotonic() + self._options.timeout
+        while not condition():
+            self._clients.check()
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"timed out waiting until {what}; the last status was {json.dumps(self._status)}")
+            time.sleep(interval_s)
+
+    def _missing_from_output(self) -> int:
+        """Stop the cluster, verify the matched output, and count the acknowledged readings that it lacks."""
+        first, *_, last = self._site.nodes
+        self._site.kittiwake(first, "stop")
+        self._site.kittiwake(last, "output", "verify")
+        lines = self._site.kittiwake(last, "output", "tail", "-n", "10000000").splitlines()
+        stored = {(row["source"], row["n"]) for row in (json.loads(line)["attributes"] for line in lines)}
+        return sum((name, n) not in stored for name, count in self._ledger.mark().items() for n in range(count))
+
+
+def _is_whole(status: dict[str, Any], node_count: int) -> bool:
+    machines = [row for row in status["machines"] if row["state"] == "up"]
+    ready = [row for row in machines if row["spares"] >= row["spares_wanted"]]
+    hosts = {row["host"] for row in status["members"] if row["layer"] == "connection_point"}
+    is_calm = status["state"] == "serving" and status["operation"] is None
+    return is_calm and len(ready) == len(hosts) == node_count and "standby_pid" in status["coordinator"]
+
+
+def has_failed(results: dict[str, Any]) -> bool:
+    visible = results["capture"]["between_machines"]["readings"]
+    return any([*(results[key] for key in WRONG), *results["missing"].values(), visible])
+
+
+def main() -> int:
+    options = parse_arguments(sys.argv[1:])
+    isolate("bench.machines", sys.argv[1:])
+    described = environment()
+    clients = Clients()
+    with contextlib.ExitStack() as stack:
+        work = options.logs or Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
+        work.mkdir(exist_ok=options.logs is None)
+        results = Trial(stack.enter_context(install(work.resolve())), clients, options).run() | described
+    print(json.dumps(results, indent=None if options.json else 2))
+    return int(has_failed(results))

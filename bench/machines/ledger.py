@@ -1,0 +1,70 @@
+"""Records what publishers sent and subscribers received, and derives losses, duplicates and pauses from it."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+
+@dataclass
+class Sent:
+    """The readings of one publisher, which are numbered from 0."""
+
+    acknowledged: int = 0
+    resent: set[int] = field(default_factory=set)
+    """The readings that an MQTT device sent twice with QoS 1, which lets the broker deliver them twice."""
+
+
+@dataclass
+class Stream:
+    """The readings of one publisher that one subscriber received."""
+
+    arrivals: dict[int, float] = field(default_factory=dict)
+    """The time of each reading's first delivery, by number, in order of arrival."""
+    repeats: list[tuple[int, bool]] = field(default_factory=list)
+    """The number and `redelivered` flag of each further delivery."""
+
+    def add(self, number: int, redelivered: bool) -> None:
+        if number in self.arrivals:
+            self.repeats.append((number, redelivered))
+        else:
+            self.arrivals[number] = time.monotonic()
+
+
+class Ledger:
+    """The clients' threads only append to the ledger, so another thread can read copies of its collections."""
+
+    def __init__(self, publishers: Iterable[str], subscribers: Iterable[str]) -> None:
+        self.sent = {name: Sent() for name in publishers}
+        self.streams = {pair: Stream() for pair in itertools.product(subscribers, self.sent)}
+
+    def mark(self) -> dict[str, int]:
+        """Return how many readings of each publisher have been acknowledged."""
+        return {name: sent.acknowledged for name, sent in self.sent.items()}
+
+    def has_passed(self, mark: dict[str, int]) -> bool:
+        """Return whether every subscriber has received, from every publisher, a reading sent after `mark`."""
+        return all(max(list(stream.arrivals), default=-1) > mark[name] for (_, name), stream in self.streams.items())
+
+    def count(self, first: dict[str, int], last: dict[str, int]) -> dict[str, int]:
+        """Count the faulty deliveries of the readings that were acknowledged between two marks."""
+        counts = dict.fromkeys(("lost", "duplicated", "redelivered", "out_of_order"), 0)
+        for (_, name), stream in self.streams.items():
+            numbers, received = range(first[name], last[name]), list(stream.arrivals)
+            counts["lost"] += len(set(numbers).difference(received))
+            highest = itertools.accumulate(received, max)
+            counts["out_of_order"] += sum(n < most and n in numbers for n, most in zip(received, highest, strict=True))
+            for number, redelivered in list(stream.repeats):
+                if number in numbers:
+                    counts["redelivered" if redelivered or number in self.sent[name].resent else "duplicated"] += 1
+        return counts
+
+    def pause_s(self, begin: float, end: float) -> float:
+        """Return the longest time between `begin` and `end` in which any subscriber got nothing from any publisher."""
+        longest = 0.0
+        for stream in self.streams.values():
+            times = [begin, *(one for one in list(stream.arrivals.values()) if begin < one < end), end]
+            longest = max(longest, *(later - earlier for earlier, later in itertools.pairwise(times)))
+        return longest
