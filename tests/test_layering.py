@@ -32,7 +32,7 @@ FLOORS = (
     ("users", "readings"),
     ("connection_point", "access_point", "matcher", "exit_point", "coordinator"),
     ("role", "output", "sdk", "cluster"),
-    ("testing", "spark"),
+    ("fence", "testing", "spark"),
     ("autoscaler",),
     ("actors",),
 )

@@ -4,6 +4,8 @@ shell           feeds events to the state machine and executes its instructions
 start           opens the ports and files of a slice or the coordinator, and creates its shell
 lanes           the acknowledged links to peers, with reconnection
 following       keeps slices attached to a coordinator that moves
+confirming      requests the confirmations for a connection point's fence
+probes          checks whether another machine is reachable
 lane_sockets    listening and connecting for lanes, with TLS between machines
 transport       the TCP protocol of a lane, with its handshake
 performers      interfaces of the components that execute non-socket instructions

@@ -19,6 +19,7 @@ from actors.listener.open_files import fit_to_open_files
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
 from actors.runtime.authenticating import Authenticator
+from actors.runtime.confirming import fence_in
 from actors.runtime.following import CoordinatorFollower
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
@@ -241,6 +242,8 @@ async def start_role(
     join = Join(incarnation, host, lane_port, clients_connect_to, os.getpid(), metrics_address, mqtt_address)
     role = Role(peer, join, machine, config, measures)
     shell.handler = role
+    if serves_clients and config.store.url is not None:
+        fence_in(shell, role, config, incarnation)
     if restored is not None:
         shell.perform(role.handle(restored))
     any_incarnation = 0

@@ -16,7 +16,7 @@ from contextlib import closing
 from itertools import accumulate
 from typing import Any
 
-from actors.storage.database import StoreError
+from actors.storage.database import Fenced, StoreError
 from actors.storage.postgres import Ownership, Postgres, Statement
 from actors.storage.session_tables import (
     DELIVERIES,
@@ -172,6 +172,24 @@ class PostgresSessions:
         if not any(is_text):
             return rows
         return [tuple(one.decode() if text else one for one, text in zip(row, is_text, strict=True)) for row in rows]
+
+
+class SlotOwner:
+    """Checks a slot's owner over a connection of its own, so that the check never waits for a write."""
+
+    def __init__(self, config: Config, slot: int, incarnation: int) -> None:
+        self._postgres = Postgres(config)
+        self._resource = f"{_RESOURCE} {slot}"
+        self._incarnation = incarnation
+
+    def check(self) -> None:
+        """Raise Fenced if another incarnation owns the slot, and StoreUnavailable if the store does not answer."""
+        ranks = self._postgres.run(("SELECT rank FROM owners WHERE resource = %s", (self._resource,)))
+        if ranks != [(self._incarnation,)]:
+            raise Fenced(f"{self._postgres.name}: another process has taken over {self._resource}")
+
+    def close(self) -> None:
+        self._postgres.close()
 
 
 def delete_sessions(config: Config) -> None:

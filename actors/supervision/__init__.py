@@ -10,6 +10,8 @@ lease_succession    the election by a lease in the external store
 remote_standby      keeps a standby coordinator on another machine
 supervisor          starts, monitors and stops slices
 spares              the pool of preloaded slice processes
+spare_pools         one such pool for each machine
+node_watch          lists and probes the machines
 autoscaling         runs the autoscaler in the coordinator's process
 processes           Ray options and process setup for all actors
 """

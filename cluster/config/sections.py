@@ -271,7 +271,7 @@ class RaySettings(Settings, frozen=True):
     lane_host: The address that slices listen on for connections from other slices. null uses loopback with a local Ray
     instance, otherwise each machine's own address.
     spares: Idle processes, about 150 MB each, that speed up failover and scale-out by several seconds. With at least
-    one, a standby coordinator runs too.
+    one, a standby coordinator runs too. With `store.url`, each machine also keeps enough to take over from another.
     start_timeout_s: Startup fails if it makes no progress for this long.
     grow: true lets the autoscaler request nodes from Ray's autoscaler, and drain the nodes that it no longer needs. It
     requires `address` and a scaling policy.
@@ -473,7 +473,8 @@ class FoldingSettings(Settings, frozen=True):
     A longer window is summarised. `every` without `latest` emits its buffered readings early.
     forget_s: A key's state is deleted after this long without a reading, unless it can still affect results.
     grace_ms: Time-triggered results are delayed by this much, so that readings still in flight are included. null means
-    2 seconds, or `timing.role_lost_ms` plus 0.5 seconds if that is longer.
+    2 seconds, or `timing.role_lost_ms` plus 0.5 seconds if that is longer. With `store.url`, it is at least
+    `timing.machine_lost_ms` plus 0.5 seconds.
     conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session.
     shared_lease_s: A shared rule is removed about this long after its last subscription closes.
     """
@@ -784,6 +785,11 @@ class Config(Settings, frozen=True):
     def directory(self) -> Path:
         """The data directory, with `~` expanded."""
         return Path(self.data_directory).expanduser()
+
+    @property
+    def slice_lost_ms(self) -> int:
+        """How long a broker process may be silent before it is replaced."""
+        return max(self.timing.role_lost_ms, 0 if self.store.url is None else self.timing.machine_lost_ms)
 
     @property
     def is_detached(self) -> bool:

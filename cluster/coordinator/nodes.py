@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from cluster.config import Config
 from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.stored_state import StoredState
-from cluster.messages import Node
+from cluster.messages import Node, Witnesses
 
 QUIET_SHARE, ISOLATED_SHARE = 0.4, 0.7
 """The shares of `timing.machine_lost_ms` after which a machine is quiet, and the coordinator counts as cut off."""
@@ -171,6 +171,11 @@ class Machines:
         """Return the machines that Ray lists and that have CPUs, ordered by address."""
         found = [machine for machine in self.known.values() if machine.is_listed and machine.node.cpus > 0]
         return sorted(found, key=lambda machine: (machine.address, machine.id))
+
+    def witnesses(self) -> Witnesses | None:
+        """Return the message that enables the connection points' fence, or None without a store or known machines."""
+        addresses = [(machine.address, machine.node.port) for machine in self.workers()]
+        return Witnesses(addresses) if self._has_store and addresses else None
 
     def eligible(self) -> list[Machine]:
         """Return the machines that should have slices and spares, including those that are only briefly quiet."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from cluster.messages import Join, Member, Peer, Report
+from cluster.messages import Join, Member, Peer, Report, Witnesses
 
 
 class State(Enum):
@@ -47,6 +47,7 @@ class SliceRecord:
     Set if the process dies while a restarted coordinator is waiting for the processes to rejoin.
     """
     accepts_clients: bool = False
+    witnesses_sent: Witnesses | None = None
     users_sent: int = 0
     users_version: int = 0
     """The user list version that this connection point has applied; `users_sent` is the latest sent to it."""

@@ -22,6 +22,17 @@ from cluster.messages import (
 )
 
 
+def send_witnesses(shared: SharedState) -> None:
+    """Send the list of machines to each connection point that has joined and lacks the current list."""
+    witnesses = shared.machines.witnesses()
+    if witnesses is None:
+        return
+    for peer, record in sorted(shared.records.items()):
+        if peer.layer == CONNECTION_POINT and record.join is not None and record.witnesses_sent != witnesses:
+            record.witnesses_sent = witnesses
+            shared.out.append(Send(peer, witnesses))
+
+
 class Roster:
     """Emits the instructions that start and stop broker processes, and lists the processes in `SharedState.records`."""
 
@@ -86,6 +97,7 @@ class Roster:
         epoch = self._shared.in_force.epoch
         if self._shared.stored.users is None:
             return  # `UserDistribution` calls this again when the list arrives
+        send_witnesses(self._shared)
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].accepts_clients = True

@@ -22,10 +22,7 @@ class SharedState:
 
     def __init__(self, config: Config, stored: StoredState) -> None:
         self.settings = config.transitions
-        self.lost_ms = config.timing.role_lost_ms
-        if config.store.url is not None:
-            # The heartbeats of a slice cross a network, and a successor on another machine must be found first.
-            self.lost_ms = max(self.lost_ms, config.timing.machine_lost_ms)
+        self.lost_ms = config.slice_lost_ms
         self.stored = stored
         self.machines = Machines(config, stored)
         self.view = None if stored.view is None else view_of(stored.view)

@@ -12,6 +12,7 @@ from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
+from cluster.coordinator.roster import send_witnesses
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.messages import Peer
@@ -66,6 +67,7 @@ class SliceWatcher:
             self._arrivals.resume()
         self._watch()
         self._recoveries.watch()
+        send_witnesses(shared)
         shared.out += self._queries.tick(now_ms)
         late = self._newcomers.overdue()
         if late:

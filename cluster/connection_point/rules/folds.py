@@ -102,7 +102,7 @@ class Folds:
         self._out = out
         self._counters = counters
         settings = config.folding
-        self._grace_us = 1000 * (settings.grace_ms or max(2000, config.timing.role_lost_ms + 500))
+        self._grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
         self._limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
         self._budget = FoldBudget(settings.client_keys * 1000, settings.bytes)

@@ -1,0 +1,99 @@
+"""The fence of a connection point: when it holds output back, closes, and opens again."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from cluster.config import ClientPort, Config
+from cluster.connection_point.machine import ConnectionPoint
+from cluster.fence import Fence
+from cluster.messages import (
+    COORDINATOR_PEER,
+    ClientConnected,
+    CloseClient,
+    Drained,
+    Received,
+    SendClient,
+    ServeClients,
+    SuspendClients,
+    Tick,
+    Witnesses,
+)
+
+MACHINES = [("10.0.0.1", 1), ("10.0.0.2", 1)]
+REPLY = SendClient(1, b"acknowledged")
+
+
+class Point:
+    """A fenced connection point with one client, to which every Drained event sends REPLY."""
+
+    def __init__(self, machines=MACHINES):
+        config = Config(client_port=ClientPort(shared=True))
+        machine = ConnectionPoint(0, 1, config)
+        machine.parts.availability.serve()
+
+        def handle(event):
+            return [REPLY] if event == Drained() else machine.handle(event)
+
+        self.fence, self.now_ms = Fence(SimpleNamespace(machine=machine, handle=handle), config), 1000
+        for event in (Received(COORDINATOR_PEER, Witnesses(machines)), Tick(self.now_ms), ClientConnected(1)):
+            self.fence.handle(event)
+
+    def wait(self, milliseconds):
+        """Let time pass, and return the instructions that concern clients."""
+        out = []
+        for _ in range(0, milliseconds, 50):
+            self.now_ms += 50
+            out += self.fence.handle(Tick(self.now_ms))
+        return [one for one in out if isinstance(one, SendClient | CloseClient | ServeClients | SuspendClients)]
+
+    def confirm(self, *, by_store, age_ms=0):
+        return self.fence.confirm(self.now_ms - age_ms, self.now_ms, by_store=by_store)
+
+    def reply(self):
+        return self.fence.handle(Drained())
+
+
+@pytest.mark.parametrize("by_store", [True, False])
+def test_either_the_store_or_the_machines_keep_it_open(by_store):
+    point = Point()
+    for _ in range(20):
+        assert point.wait(250) == []
+        point.confirm(by_store=by_store)
+        assert point.reply() == [REPLY]
+    assert point.fence.to_probe() == ([] if by_store else MACHINES)
+
+
+def test_it_stays_open_while_no_machines_are_known():
+    point = Point([])
+    assert point.wait(5000) == []
+    assert point.reply() == [REPLY]
+
+
+def test_output_is_held_until_a_recent_confirmation_arrives():
+    point = Point()
+    point.wait(1500)
+    assert point.reply() == point.reply() == []
+    assert point.confirm(by_store=True, age_ms=1400) == []
+    assert point.confirm(by_store=False) == [REPLY, REPLY]
+
+
+def test_it_closes_before_it_can_be_replaced_and_only_the_store_reopens_it():
+    point = Point()
+    point.wait(1500)
+    point.reply()
+    assert point.wait(950) == [CloseClient(1), SuspendClients("cut off")]
+    assert point.fence.handle(ClientConnected(2)) == [CloseClient(2)]
+    assert point.confirm(by_store=False) == point.reply() == []
+    assert REPLY not in point.confirm(by_store=True)
+    assert point.wait(50) == [ServeClients()]
+    assert point.reply() == [REPLY]
+
+
+def test_a_stalled_process_holds_its_output_but_keeps_its_clients():
+    point = Point()
+    for _ in range(2):
+        point.now_ms += 2000
+        assert CloseClient(1) not in point.fence.handle(Tick(point.now_ms, stalled_ms=2000))
+    assert point.reply() == []
+    assert point.confirm(by_store=True) == [REPLY]
