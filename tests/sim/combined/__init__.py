@@ -9,4 +9,5 @@ devices     MQTT publishers and subscribers
 programs    publishers and durable readers that use the SDK's `Client`
 scenario    one run: who takes part, and which faults occur
 mutants     faults in the product that the simulation must find
+command     the command line
 """

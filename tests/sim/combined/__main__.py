@@ -1,38 +1,8 @@
 """The simulation's command: `uv run python -m tests.sim.combined --seeds 2000`; `--replay SEED` prints a trace."""
 
-from __future__ import annotations
-
-import sys
-import time
-
-import click
-
-from tests.sim.combined.mutants import MUTANTS, applied
+from tests.sim.combined.command import command
+from tests.sim.combined.mutants import MUTANTS
 from tests.sim.combined.scenario import play
 
-
-@click.command()
-@click.option("--seeds", default=300, show_default=True, help="How many seeds to run.")
-@click.option("--first", default=0, show_default=True, help="The first of them.")
-@click.option("--replay", type=int, help="Print the trace of one seed.")
-@click.option("--mutant", type=click.Choice(sorted(MUTANTS)), help="Break the product in this way first.")
-def main(seeds, first, replay, mutant):
-    """Run MQTT and SDK clients with roles, limits and faults, and check safety and liveness."""
-    began, failed, deliveries = time.process_time(), [], 0
-    chosen = range(first, first + seeds) if replay is None else [replay]
-    with applied(mutant):
-        for seed in chosen:
-            outcome = play(seed)
-            deliveries += outcome.deliveries
-            if replay is not None:
-                print("\n".join(outcome.trace))
-            if outcome.failure is not None:
-                failed.append(seed)
-                print(f"seed {seed}: {outcome.failure}", flush=True)
-    used_s = time.process_time() - began
-    print(f"{len(chosen)} seeds, {len(failed)} failed: {deliveries} deliveries, {used_s:.1f} s of processor time")
-    sys.exit(bool(failed) and mutant is None)
-
-
 if __name__ == "__main__":
-    main()
+    command(play, MUTANTS, "Run MQTT and SDK clients with roles, limits and faults, and check safety and liveness.")()

@@ -65,6 +65,13 @@ class Run:
             Reader(self, "s2", self._login("s2", rng.choice(RECEIVING), "ana")),
         ]
 
+    @property
+    def deliveries(self):
+        return sum(got.total() for got in self.ledger.got.values())
+
+    def close(self):
+        self.network.assembly.roles.clear()  # each matcher's index reserves much address space
+
     def _bursts(self):
         return [self.rng.choice((1, 2, 3, 6)) for _ in range(self.rng.randint(1, 3))]
 
@@ -252,12 +259,12 @@ class Outcome:
     deliveries: int
 
 
-def play(seed):
+def play(seed, kind=Run):
     """Run one seed, and report any exception, even from a callback, as its failure."""
     loop, trace, errors, runs = SimulatedLoop(), [], [], []
 
     async def main():
-        runs.append(Run(seed, trace))
+        runs.append(kind(seed, trace))
         await runs[0].play()
 
     def failed(_, context):
@@ -279,11 +286,11 @@ def play(seed):
             left.cancel()
         loop.run_until_complete(asyncio.sleep(0))
         loop.close()
-    runs[0].network.assembly.roles.clear()  # each matcher's index reserves much address space
+    runs[0].close()
     error = errors[0] if errors else None
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     failure = None if error is None else f"{type(error).__name__}: {error}"
     if error is not None:
         trace.append("".join(traceback.format_exception(error)))
-    return Outcome(failure, trace, sum(got.total() for got in runs[0].ledger.got.values()))
+    return Outcome(failure, trace, runs[0].deliveries)

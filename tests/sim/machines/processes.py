@@ -1,0 +1,201 @@
+"""The simulated processes: each runs a real state machine, and executes its instructions as the shell would."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from cluster import messages as m
+from cluster.coordinator.lease import RENEW_MS
+from cluster.coordinator.machine import Coordinator
+from cluster.fence import Fence
+from cluster.role import Role, make_machine
+from tests.sim.client import require
+
+OVERDUE_MS = 250
+"""The coordinator's clock pauses while the store has left a request unanswered for this long."""
+
+
+class Link:
+    """One end of a lane. `queue` holds the messages that `other` has not received."""
+
+    def __init__(self, other):
+        self.other, self.queue, self.is_up = other, deque(), False
+
+
+class Process:
+    """A process on a machine. `writes` are the instructions that wait for the store."""
+
+    def __init__(self, site, peer, incarnation, machine):
+        self.site, self.peer, self.incarnation, self.machine = site, peer, incarnation, machine
+        self.is_alive, self.is_touched, self.is_flushing = True, False, False
+        self.links, self.gone, self.writes = {}, {}, deque()
+
+    def __repr__(self):
+        return f"{self.peer} #{self.incarnation} on {self.machine.name}"
+
+    def feed(self, event):
+        if self.is_alive:
+            self.is_touched = type(event) is not m.Drained
+            self.perform(self.handler.handle(event))
+            self.site.wake()
+
+    def perform(self, instructions):
+        for instruction in instructions:
+            self.execute(instruction)
+
+    def execute(self, instruction):
+        match instruction:
+            case m.Send(peer, message):
+                self._send(peer, message)
+            case m.Broadcast(peers, message):
+                for peer in peers:
+                    self._send(peer, message)
+            case m.Connect(member):
+                other = self.site.slices[member.incarnation]
+                if member.peer not in self.links or self.links[member.peer].other is not other:
+                    self.links[member.peer] = Link(other)
+                self.site.dial(self, other)
+            case m.Disconnect(member):
+                self.gone[member.peer] = max(member.incarnation, self.gone.get(member.peer, 0))
+                if member.peer in self.links and self.links[member.peer].other.incarnation <= member.incarnation:
+                    del self.links[member.peer]
+                    self.feed(m.LaneDown(member.peer))
+            case m.Again():
+                self.is_touched = True
+            case m.Flush():
+                self.is_flushing = True
+            case m.Log(text):
+                self.site.note(f"{self}: {text}")
+
+    def _send(self, peer, message):
+        if peer in self.links:
+            self.links[peer].queue.append(message)
+        else:
+            assert peer in self.gone or peer.layer == m.OPERATOR, f"{self} has no lane to {peer}"
+
+    def accepts(self, other):
+        """Return whether a handshake with another process succeeds. Earlier incarnations are refused."""
+        link = self.links.get(other.peer)
+        is_newest = link is None or link.other is other or link.other.incarnation < other.incarnation
+        return is_newest and other.incarnation > self.gone.get(other.peer, 0)
+
+    def see_flushed(self):
+        if self.is_flushing and not any(link.queue for link in self.links.values()):
+            self.is_flushing = False
+            self.feed(m.Flushed())
+
+
+class Slice(Process):
+    def __init__(self, site, peer, incarnation, machine):
+        super().__init__(site, peer, incarnation, machine)
+        address = f"slot:{peer.slot}" if peer.layer == m.CONNECTION_POINT else ""
+        join = m.Join(incarnation, machine.name, 0, address, 0)
+        self.handler = Role(peer, join, make_machine(peer, incarnation, site.config), site.config)
+        self.fence, self.is_ready = None, False
+        if peer.layer == m.CONNECTION_POINT:
+            self.handler = self.fence = Fence(self.handler, site.config)
+            disk = site.store.sessions[peer.slot]
+            disk.crash()
+            self.feed(m.JournalRestored(disk.read(), site.time_us()))
+        elif peer.layer == m.EXIT_POINT and site.config.output.path is not None:
+            self.feed(m.OutputMarks(site.store.output.marks()))
+
+    def execute(self, instruction):
+        site = self.site
+        match instruction:
+            case m.SendClient(connection, data):
+                site.to_client(connection, data)
+            case m.CloseClient(connection):
+                site.to_client(connection, None)
+            case m.PauseClient(connection) | m.ResumeClient(connection) if connection in site.sockets:
+                site.sockets[connection].is_paused = type(instruction) is m.PauseClient
+                site.sockets[connection].wake()
+            case m.ServeClients() | m.SuspendClients():
+                self.is_ready = type(instruction) is m.ServeClients
+            case m.Store() | m.AppendOutput() | m.ReadOutput() | m.SealOutput():
+                self.writes.append(instruction)
+            case _:
+                super().execute(instruction)
+
+    def commit(self):
+        """Let the store answer the oldest request."""
+        store, instruction = self.site.store, self.writes.popleft()
+        if not store.owns(self.peer, self.incarnation):
+            self.site.end(self, "the store refuses its write")
+            return
+        match instruction:
+            case m.Store(number):
+                store.sessions[self.peer.slot].ask(instruction)
+                store.sessions[self.peer.slot].sync()
+                self.feed(m.Stored(number))
+            case m.AppendOutput(number, matched):
+                store.output.slot(self.peer.slot).keep(matched)
+                self.feed(m.Stored(number))
+            case m.ReadOutput():
+                self.feed(m.OutputMarks(store.output.marks()))
+            case m.SealOutput():
+                self.feed(m.OutputSealed())
+
+    def tick(self, now_ms):
+        site = self.site
+        self.feed(m.Tick(now_ms))
+        if self.fence is None:
+            return
+        if not site.reaches_store(self.machine):
+            addresses = self.fence.to_probe()
+            if addresses and all(site.probe(self.machine, address) for address, _ in addresses):
+                self.perform(self.fence.confirm(now_ms, now_ms, by_store=False))
+        elif site.store.owns(self.peer, self.incarnation):
+            self.perform(self.fence.confirm(now_ms, now_ms, by_store=True))
+        else:
+            site.end(self, "the store names a later owner")
+
+
+class Leader(Process):
+    """A coordinator. Its incarnation is its term, and every instruction after a Persist waits for that write."""
+
+    def __init__(self, site, machine, predecessor):
+        super().__init__(site, m.COORDINATOR_PEER, site.store.take_lease(), machine)
+        self.handler = Coordinator(site.config, *site.store.coordinator.read())
+        self._ticked_ms = self._renewed_ms = self._written_ms = self._clock_ms = site.now_ms
+        self.feed(site.nodes_seen_from(machine))
+        if predecessor is not None:
+            self.handler.machines.presume_silent(predecessor.machine.id)
+        self.perform(self.handler.start())
+
+    def execute(self, instruction):
+        if self.writes or type(instruction) is m.Persist:
+            if not self.writes:
+                self._written_ms = self.site.now_ms
+            self.writes.append(instruction)
+            return
+        match instruction:
+            case m.Spawn(peer, incarnation, _, node):
+                require(incarnation not in self.site.spawned, f"safety: incarnation {incarnation} is started twice")
+                self.site.spawn(self, peer, incarnation, node)
+            case m.Stop(_, incarnation) | m.Kill(_, incarnation):
+                self.site.doomed.add(incarnation)
+            case _:
+                super().execute(instruction)
+
+    def commit(self):
+        if not self.site.store.leads(self.incarnation):
+            self.site.end(self, "the store refuses its write")
+            return
+        waiting, self.writes = self.writes, deque()
+        self.site.store.coordinator.write(waiting.popleft())
+        self.perform(waiting)
+
+    def tick(self, now_ms):
+        site, passed_ms, self._ticked_ms = self.site, now_ms - self._ticked_ms, now_ms
+        if now_ms - self._renewed_ms >= RENEW_MS and site.reaches_store(self.machine):
+            if not site.store.leads(self.incarnation):
+                site.end(self, "it has lost the lease")
+                return
+            site.store.renew_lease()
+            self._renewed_ms = now_ms
+        self.feed(site.nodes_seen_from(self.machine))
+        is_overdue = bool(self.writes) and now_ms - self._written_ms > OVERDUE_MS
+        if not is_overdue and now_ms - self._renewed_ms <= RENEW_MS + OVERDUE_MS:
+            self._clock_ms += passed_ms
+            self.feed(m.Tick(self._clock_ms))

@@ -1,0 +1,249 @@
+"""Three machines, the network between them, and models of Ray and of a load balancer.
+
+Ray's head and the store are elsewhere. Ray never notices a machine that is cut off, and notices a dead one only when it
+comes back as a new node. Clients reach every running machine, also one that is cut off from the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from cluster import messages as m
+from cluster.coordinator.lease import LeaseWatch
+from tests.sim.combined.network import Socket
+from tests.sim.machines.processes import Leader, Link, Slice
+from tests.sim.machines.store import Store
+
+TICK_S = 0.2
+BALANCER_S = 1.5
+"""How long the load balancer takes to close the connections to a dead machine."""
+
+
+@dataclass(eq=False)
+class Machine:
+    name: str
+    boots: int = 1
+    is_running: bool = True
+    is_cut_off: bool = False
+    standby: LeaseWatch = field(default_factory=LeaseWatch)
+
+    @property
+    def id(self):
+        return f"{self.name}{self.boots}"
+
+    @property
+    def is_reachable(self):
+        return self.is_running and not self.is_cut_off
+
+
+class Site:
+    """Runs the processes in a seeded order. It offers what `combined.network.Socket` needs of a network."""
+
+    def __init__(self, config, rng, note):
+        self.config, self.rng, self.note = config, rng, note
+        self.loop, self.store = asyncio.get_running_loop(), Store()
+        self.machines = {name: Machine(name) for name in "abc"}
+        self.running, self.slices, self.spawned, self.doomed = [], {}, set(), set()
+        self.sockets, self._connections = {}, 0
+        self._dials, self._starts, self._is_due = {}, [], False
+        self.leader = None
+        self._lead(rng.choice(list(self.machines.values())))
+        self._tick()
+
+    @property
+    def now_ms(self):
+        return round(self.loop.time() * 1000)
+
+    def time_us(self):
+        return int(self.loop.time_of_day() * 1e6)
+
+    # The network --------------------------------------------------------------------------------------------------
+
+    def reaches(self, one, other):
+        return one.is_running and (one is other or (one.is_reachable and other.is_reachable))
+
+    def reaches_store(self, machine):
+        return self.store.is_up and machine.is_reachable
+
+    def probe(self, origin, name):
+        return self.reaches(origin, self.machines[name]) or None
+
+    def dial(self, one, other):
+        self._dials[one, other] = None
+
+    def _connect(self, one, other):
+        """Attempt a handshake; return False if it must be attempted again."""
+        if not one.is_alive or not other.is_alive or one.links.get(other.peer, Link(other)).other is not other:
+            return True
+        if not self.reaches(one.machine, other.machine):
+            return False
+        if other.peer.layer != m.COORDINATOR and other.peer not in one.links:
+            return True  # it has disconnected in the meantime
+        if not other.accepts(one):
+            if other.peer.layer == m.COORDINATOR:
+                self.end(one, "the coordinator refuses it")
+            return True
+        for here, there in ((one, other), (other, one)):
+            if there.peer not in here.links or here.links[there.peer].other is not there:
+                here.links[there.peer] = Link(there)
+        for here, there in ((other, one), (one, other)):
+            if not here.links[there.peer].is_up:
+                here.links[there.peer].is_up = True
+                here.feed(m.LaneUp(there.peer))
+        return True
+
+    def _is_open(self, sender, link):
+        back = link.other.links.get(sender.peer)
+        is_mutual = link.other.is_alive and back is not None and back.other is sender
+        return link.is_up and is_mutual and self.reaches(sender.machine, link.other.machine)
+
+    def _notice_closed_lanes(self, process):
+        for peer, link in list(process.links.items()):
+            if link.is_up and self.reaches(process.machine, link.other.machine) and not self._is_open(process, link):
+                link.is_up = False
+                process.feed(m.LaneDown(peer))
+
+    def _find_coordinator(self, process):
+        link = process.links.get(m.COORDINATOR_PEER)
+        if link is not None and link.other is self.leader:
+            if not link.is_up:
+                self.dial(process, self.leader)
+        elif self.leader.is_alive and self.reaches(process.machine, self.leader.machine):
+            process.links[m.COORDINATOR_PEER] = Link(self.leader)
+            self.dial(process, self.leader)
+
+    # Ray ----------------------------------------------------------------------------------------------------------
+
+    def nodes_seen_from(self, origin):
+        return m.Nodes(
+            [
+                m.Node(one.id, name, 0, 4, 40, one is origin, answered=self.probe(origin, name))
+                for name, one in self.machines.items()
+            ]
+        )
+
+    def spawn(self, leader, peer, incarnation, node):
+        self.spawned.add(incarnation)
+        self._starts.append((self.now_ms + self.rng.choice((0, 0, 300)), leader, peer, incarnation, node))
+
+    def _start(self, due_ms, leader, peer, incarnation, node):
+        """Start a process if its machine and the store can be reached; return False if the start is still pending."""
+        machine = self.machines[node[0]]
+        if incarnation in self.doomed or machine.id != node:
+            return True
+        if self.now_ms < due_ms or not self.reaches_store(machine):
+            return False
+        if self.store.acquire(peer, incarnation):
+            process = self.slices[incarnation] = Slice(self, peer, incarnation, machine)
+            self.running.append(process)
+            self.note(f"{process} starts")
+            process.links[m.COORDINATOR_PEER] = Link(leader)
+            self.dial(process, leader)
+        return True
+
+    def end(self, process, why):
+        if not process.is_alive:
+            return
+        self.note(f"{process} ends: {why}")
+        process.is_alive = False
+        process.handler = process.fence = None  # each matcher's index reserves much address space
+        self.running.remove(process)
+        for socket in [one for one in self.sockets.values() if one.peer is process]:
+            del self.sockets[socket.number]
+            self.loop.call_later(0 if process.machine.is_running else BALANCER_S, socket.cut)
+        if isinstance(process, Slice) and self.reaches(process.machine, self.leader.machine):
+            self.loop.call_soon(self.leader.feed, m.Died(process.peer, process.incarnation, why))
+
+    def kill(self, machine):
+        machine.is_running = False
+        for process in [one for one in self.running if one.machine is machine]:
+            self.end(process, "its machine dies")
+
+    def restore(self, machine):
+        if not machine.is_running:
+            machine.boots += 1
+            machine.standby = LeaseWatch()
+            for process in [one for one in self.slices.values() if one.machine is machine]:
+                self.leader.feed(m.Died(process.peer, process.incarnation, "Ray declares its node dead"))
+        machine.is_running, machine.is_cut_off = True, False
+
+    def _lead(self, machine):
+        self.leader = Leader(self, machine, self.leader)
+        self.running.append(self.leader)
+        self.note(f"{self.leader} has the lease")
+
+    # Clients ------------------------------------------------------------------------------------------------------
+
+    def ready(self):
+        return [one for one in self.running if isinstance(one, Slice) and one.is_ready]
+
+    def open(self, protocol, speaks="", prefers=lambda process: True):
+        """Connect a client through the load balancer. Raises ConnectionRefusedError."""
+        ready = self.ready()
+        if not ready:
+            raise ConnectionRefusedError
+        self._connections += 1
+        process = self.rng.choice(list(filter(prefers, ready)) or ready)
+        socket = self.sockets[self._connections] = Socket(self, process, self._connections, protocol)
+        process.feed(m.ClientConnected(socket.number, "127.0.0.1", "", speaks))
+        protocol.connection_made(socket)
+        return socket
+
+    def feed(self, process, event):
+        process.feed(event)
+
+    def to_client(self, connection, data):
+        if connection in self.sockets:
+            self.sockets[connection].arrive(data)
+
+    # Scheduling ---------------------------------------------------------------------------------------------------
+
+    def wake(self, delay_s=0.001):
+        if not self._is_due:
+            self._is_due = True
+            self.loop.call_later(delay_s, self._pump)
+
+    def _pump(self):
+        """Let each process take its input and its answers from the store. Some are left for a later turn."""
+        rng, is_busy = self.rng, False
+        self._starts = [start for start in self._starts if not self._start(*start)]
+        dials, self._dials = self._dials, {}
+        self._dials |= {dial: None for dial in dials if not self._connect(*dial)}
+        for process in rng.sample(self.running, len(self.running)):
+            for link in list(process.links.values()):
+                while link.queue and process.is_alive and self._is_open(process, link):
+                    is_busy = True
+                    if rng.random() < 0.1:
+                        break
+                    link.other.feed(m.Received(process.peer, link.queue.popleft()))
+            process.see_flushed()
+            if process.is_touched and process.is_alive:
+                is_busy = True
+                process.feed(m.Drained())
+            if process.writes and process.is_alive and self.reaches_store(process.machine):
+                is_busy = True
+                if rng.random() < 0.3:
+                    process.commit()
+        self._is_due = False
+        if is_busy or any(process.is_touched for process in self.running):
+            self.wake(0.003)
+
+    def _tick(self):
+        for machine in self.machines.values():
+            if not self.reaches_store(machine):
+                machine.standby.failed()
+            elif machine.standby.read(self.store.lease, self.now_ms):
+                self._lead(machine)
+        for process in self.rng.sample(self.running, len(self.running)):
+            is_slice = isinstance(process, Slice)
+            # A kill that was sent to a silent machine may be lost, or arrive long after the machine's return.
+            is_doomed = is_slice and process.incarnation in self.doomed
+            if is_doomed and process.machine.is_reachable and self.rng.random() < 0.3:
+                self.end(process, "Ray kills it")
+            if process.is_alive:
+                self._notice_closed_lanes(process)
+                if is_slice:
+                    self._find_coordinator(process)
+                process.tick(self.now_ms)
+        self.loop.call_later(TICK_S, self._tick)

@@ -1,0 +1,29 @@
+"""Checks that the loss of a whole machine loses nothing (`machines/`), and that each missing fence is caught."""
+
+import pytest
+
+from tests.sim.machines.mutants import MUTANTS
+from tests.sim.machines.scenario import play
+
+QUICK = (0, 1, 2, 3, 10)
+KNOWN = {
+    "no-slot-fence": (0, "safety"),
+    "no-coordinator-fence": (1, "safety"),
+    "acknowledged-before-commit": (0, "acknowledged and lost"),
+    "no-self-fencing": (0, "acknowledged and lost"),
+}
+"""For each mutant, the seed that is tried first and the failure that it must cause."""
+
+
+@pytest.mark.parametrize("seed", [*QUICK, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 120))])
+def test_a_lost_machine_loses_nothing(seed):
+    outcome = play(seed)
+    assert outcome.failure is None, f"python -m tests.sim.machines --replay {seed}"
+    assert outcome.deliveries
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_the_mutant_is_found(name):
+    first, failure = KNOWN[name]
+    with MUTANTS[name]():
+        assert any(failure in (play(seed).failure or "") for seed in (first, *range(200)))
