@@ -161,7 +161,7 @@ class Machines:
         return machine.is_silent or not machine.is_listed or not machine.has_answered
 
     def is_draining(self, machine: Machine) -> bool:
-        return machine.id in self._stored.draining or machine.address in self._stored.draining
+        return machine.id in self._stored.draining
 
     def named(self, name: str) -> list[Machine]:
         """Return the machines with this IP address or Ray node id."""

@@ -68,7 +68,7 @@ class Roster:
         if not machines.are_reported:
             return
         starting = {peer: record for peer, record in sorted(shared.records.items()) if record.is_starting}
-        if not starting or not machines.usable():
+        if not starting or not (machines.usable() or self._placement.last_resort()):
             return
         if waiting := [peer for peer, record in starting.items() if not record.node]:
             self._start(waiting, {})
