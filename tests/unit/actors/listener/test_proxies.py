@@ -21,9 +21,11 @@ from cluster.errors import CodecError
 from cluster.messages import CONNECTION_POINT, ClientBytes, ClientConnected, HandshakeFailed, Peer
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
+from cluster.wire.codec import encode_frame
 from cluster.wire.proxy_header import BINARY, UNLISTED, ProxyHeader, parse_header
-from tests.unit.actors.listener.one_address import haproxy, shared_cluster, until, unused_ports
+from tests.unit.actors.listener.one_address import MACHINES, haproxy, shared_cluster, until, unused_ports
 from tests.unit.actors.listener.test_mqtt_listeners import files_of, trusting
+from tests.unit.actors.listener.test_shared_port import SECRET, USERS, durable_hello, leave_session
 from tests.unit.actors.runtime.test_shells import LOOPBACK, sockets
 from tests.unit.client.certificates import Authority
 from tests.unit.conversation import conversation
@@ -247,3 +249,20 @@ async def test_clients_behind_haproxy_lose_nothing_when_connection_points_leave_
         for subscription in subscriptions[:3]:
             assert await received(subscription, count + 2) == list(range(count + 2))
         assert {one.url for one in clients} == {url}
+
+
+@conversation
+async def test_failed_logins_and_forwarded_clients_have_the_address_in_the_header(caplog):
+    async with (
+        shared_cluster(apart=True, port={"proxies": [LOOPBACK]}) as cluster,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        await cluster.set_users(USERS)
+        await leave_session(cluster, 0, client_id="ann/lab", user="ann", password=SECRET)
+        for password in (SECRET, "wrong"):
+            _, writer = await asyncio.open_connection(MACHINES[1], cluster.config.client_port.port)
+            stack.callback(writer.close)
+            writer.write(binary() + encode_frame(durable_hello("/lab", user="ann", password=password)))
+        await until(lambda: f"login refused: user 'ann' from {CLIENT}" in caplog.text)
+        await until(lambda: cluster.addresses() == {CLIENT})
+        assert cluster.point(0)._forwarded.endpoints
