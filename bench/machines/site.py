@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 import re
 import secrets
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +18,7 @@ from typing import Any
 import yaml
 
 from bench.common.brokers import THIS_CHECKOUT
-from bench.common.servers import PostgresServer, S3Server, find_program, redis_server, s3_server, serving
+from bench.common.servers import START_S, PostgresServer, S3Server, find_program, redis_server, s3_server, serving
 from bench.machines.clients import SDK_PORT, USER
 from bench.machines.hosts import BRIDGE_ADDRESS, PUBLIC_ADDRESS, Host
 
@@ -83,7 +85,19 @@ def install(work: Path) -> Iterator[Site]:
 def start_cluster(site: Site) -> None:
     first = site.nodes[0]
     site.password = site.kittiwake(first, "user", "add", USER, "--role", "operator").strip()
+    deadline = time.monotonic() + START_S
+    while _count_ray_nodes(first) <= len(site.nodes):
+        if time.monotonic() > deadline:
+            raise TimeoutError("not all machines have joined the Ray cluster")
+        time.sleep(1)
     site.kittiwake(first, "up", "--detach")
+
+
+def _count_ray_nodes(host: Host) -> int:
+    try:
+        return len(re.findall(r"^ 1 node_", host.run("ray", "status"), re.MULTILINE))
+    except RuntimeError:
+        return 0
 
 
 def _environment() -> dict[str, str]:
@@ -98,7 +112,7 @@ def _make_image(site: Site) -> None:
     (site.image / ".ray").mkdir(parents=True)
     (site.image / ".ray/auth_token").write_text(secrets.token_hex(32))
     (site.image / "ray_bootstrap_config.yaml").write_text("{}")  # keeps Ray's head from asking for cloud metadata
-    with contextlib.redirect_stdout(sys.stderr):
+    with contextlib.redirect_stderr(io.StringIO()):
         for arguments in ([PUBLIC_ADDRESS], ["--lanes"]):
             main(["tls", "new", *arguments, "--directory", str(site.image)], standalone_mode=False)
     config = yaml.safe_load((CONFIGS / "machines.yaml").read_text())
