@@ -78,6 +78,7 @@ from cluster.messages import (
 from cluster.view import View, view_of
 from cluster.view.routing import copy_of, exit_point_of
 from cluster.wire.columns import starts, u32
+from cluster.wire.rounds import unpacked
 
 
 class AccessPoint:
@@ -210,6 +211,9 @@ class AccessPoint:
         self._gathered = []
         self._gathered_count = 0
         message = gathered[0] if len(gathered) == 1 else _joined(gathered)
+        if len(view.exit_points) > 1 or (len(view.serving) > 1 and not self._is_only_access_point()):
+            # Each device of a packed round has its own exit point and matcher copy.
+            message = Publications(unpacked(message.runs), message.lengths, message.payload)
         if len(view.serving) == 1:
             self._send_to_copy(view, view.serving[0], message)
         elif self._is_only_access_point():

@@ -98,6 +98,7 @@ class ConnectionPoint:
             parts.payloads,
             parts.connections,
             self._turns,
+            parts.publication_intake,
             self._forwarded,
             SystemTopics(
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s

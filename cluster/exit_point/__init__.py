@@ -6,6 +6,7 @@ deliveries     builds one Deliver message per connection point
 join           merges the matchers' results with numpy
 small_join     the same in plain Python, for small batches
 settlement     acknowledges delivered runs
+rounds         acknowledges a round of device readings as one unit
 handover       moves publishers between exit points in a view change
 written        writes released publications to the matched output exactly once
 marks          each publisher's watermark in the matched output

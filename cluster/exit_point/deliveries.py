@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
 
 from cluster.exit_point.handover import Waiting
-from cluster.exit_point.join import join
+from cluster.exit_point.join import Joined, join
 from cluster.exit_point.small_join import small_join
 from cluster.messages import Deliver, Result, Run
 
@@ -31,16 +31,10 @@ def deliveries(
         owed: The pending acknowledgement of each run. It is updated to wait for every message that contains the run.
         new_tokens: Allocates a delivery token for each given run.
     """
-    answers = [result for result in results if result.clients]
-    if not answers:
+    matched, parts = merged = joined(runs, results, skipped)
+    if not matched:
         return 0, []
-    matched, parts = small_join(runs, answers, skipped) or join(runs, answers, skipped)
     waiting = list(map(owed.__getitem__, matched))
-    matched_runs = list(map(runs.__getitem__, matched))
-    names = [
-        (run.publisher, run.instance, run.time_us, token)
-        for run, token in zip(matched_runs, new_tokens(waiting), strict=True)
-    ]
     for (_, _, pending), count in zip(waiting, matched.values(), strict=True):
         _, rejected, duplicates = pending.outcome
         pending.outcome = (count, rejected, duplicates)
@@ -49,11 +43,23 @@ def deliveries(
             pending = owed[at][2]
             pending.waits += 1
             pending.handed += 1
+    return sum(matched.values()), deliver_messages(runs, merged, new_tokens(waiting))
+
+
+def joined(runs: list[Run], results: Sequence[Result], skipped: Collection[int]) -> Joined:
+    """Merge the matchers' results, omitting the publications at the batch positions `skipped`."""
+    answers = [result for result in results if result.clients]
+    return (small_join(runs, answers, skipped) or join(runs, answers, skipped)) if answers else ({}, [])
+
+
+def deliver_messages(runs: list[Run], merged: Joined, tokens: range) -> list[tuple[int, Deliver]]:
+    """Return a (slot, message) pair for each connection point. `tokens` has a delivery token for each matched run."""
+    matched, parts = merged
+    matched_runs = runs if len(matched) == len(runs) else list(map(runs.__getitem__, matched))
+    names = [(run.publisher, run.instance, run.time_us, token) for run, token in zip(matched_runs, tokens, strict=True)]
     # Do not delay the acknowledgement of a lone run: its publisher may be waiting for it to send the next.
     can_wait = len(runs) > 1 and all(map(_can_wait, matched_runs))
     if len(parts) == 1:
-        return sum(matched.values()), [(parts[0].slot, Deliver(names, *parts[0].columns, can_wait))]
+        return [(parts[0].slot, Deliver(names, *parts[0].columns, can_wait))]
     name_of = dict(zip(matched, names, strict=True)).__getitem__
-    return sum(matched.values()), [
-        (part.slot, Deliver(list(map(name_of, part.runs)), *part.columns, can_wait)) for part in parts
-    ]
+    return [(part.slot, Deliver(list(map(name_of, part.runs)), *part.columns, can_wait)) for part in parts]

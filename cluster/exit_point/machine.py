@@ -7,7 +7,7 @@ strictly by sequence number.
 Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
 while the originals are in flight. Both reach the same exit point, because it is chosen by publisher. Each path is
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
-acknowledged but not delivered.
+acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`).
 
 View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
 nothing that precedes it can still arrive:
@@ -23,14 +23,15 @@ delivered. Publications are appended to the matched output (`written.py`) before
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from cluster.config import Config
-from cluster.exit_point.deliveries import deliveries
+from cluster.exit_point.deliveries import deliver_messages, deliveries, joined
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
 from cluster.exit_point.matched import matched_places
+from cluster.exit_point.rounds import MATCHED, UNMATCHED, OpenRounds
 from cluster.exit_point.settlement import Settlement, settled_before
 from cluster.exit_point.written import Written
 from cluster.messages import (
@@ -43,6 +44,7 @@ from cluster.messages import (
     Again,
     Begin,
     Commit,
+    Deliver,
     Delivered,
     Drained,
     EpochDone,
@@ -78,6 +80,7 @@ from cluster.messages import (
     WritesWait,
 )
 from cluster.view import View, view_of
+from cluster.wire.rounds import are_readings, unpacked
 
 PUBLISHERS_MAX = 1_000_000
 """The limit above which idle publishers' deduplication state is evicted; about 200 bytes per publisher."""
@@ -127,6 +130,7 @@ class ExitPoint:
         self._since = 0
         self._settlement = Settlement(incarnation)
         self._written = Written(has_store=config.store.url is not None) if config.output.path is not None else None
+        self._rounds = OpenRounds(self._settlement, self._track_reading)
         self._rebuilding: int | None = None  # the recovery's epoch, while the output is being scanned
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -141,7 +145,8 @@ class ExitPoint:
             if isinstance(event.message, Result):
                 self._join(event.peer, event.message)
             elif isinstance(event.message, Delivered):
-                self._delivered(event.message.tokens)
+                tokens = event.message.tokens
+                self._delivered(self._rounds.confirm(tokens) if self._rounds.by_token else tokens)
             else:
                 self._received(event.peer, event.message)
         elif isinstance(event, Drained):
@@ -209,7 +214,7 @@ class ExitPoint:
             | written
             | {
                 "publishers": len(self._publishers),
-                "unacknowledged_runs": len(self._settlement.tokens),
+                "unacknowledged_runs": len(self._settlement.tokens) + len(self._rounds.by_token),
                 "incomplete_shares": sum(len(stream.shares) for stream in self._streams.values()),
             }
         )
@@ -227,7 +232,7 @@ class ExitPoint:
         share = stream.shares.get(result.sequence)
         if share is None:
             count = sum([run.count for run in result.runs])
-            share = stream.shares[result.sequence] = Share(result.expect, result.runs, count)
+            share = stream.shares[result.sequence] = Share(result.expect, unpacked(result.runs), count)
         assert matcher.slot in share.expect, f"{matcher} answers, {sorted(share.expect)} were asked"
         share.results[matcher.slot] = result
         self._advance(key)
@@ -246,6 +251,10 @@ class ExitPoint:
 
     def _release(self, share: Share) -> None:
         results = [share.results[slot] for slot in sorted(share.results)]
+        self._rounds.split_for(share.runs)
+        if self._handover is None and self._written is None and not results[0].rejected and are_readings(share.runs):
+            self._release_round(share.runs, results)
+            return
         owed: list[Waiting] = []  # per run
         skipped: set[int] = set()  # batch positions of duplicates, and of publications known to have no match
         skips: list[int] = []  # the number of leading duplicates in each run
@@ -283,10 +292,8 @@ class ExitPoint:
             if found := matched_places(results) - skipped:
                 self._write(share, results, found, skips, owed)
         matched, messages = deliveries(share.runs, results, skipped, owed, self._settlement.new_tokens)
+        self._deliver(messages)
         counters = self.counters
-        for slot, message in messages:
-            counters["notifications"] += len(message.publication) // 4
-            self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
         counters["released"] += released
         counters["rejected"] += rejected
         counters["matched"] += matched
@@ -294,6 +301,42 @@ class ExitPoint:
         for key, publisher, pending in owed:
             if not pending.waits:
                 self._settle(key, publisher)
+
+    def _release_round(self, runs: list[Run], results: list[Result]) -> None:
+        """Deliver a batch of well-formed device readings, and track the matched ones as one unit if possible."""
+        matched, parts = merged = joined(runs, results, ())
+        self.counters["released"] += len(runs)
+        self.counters["matched"] += len(matched)
+        matched_runs = runs
+        if len(matched) < len(runs):
+            self.counters["unmatched"] += len(runs) - len(matched)
+            self._settlement.acknowledge_readings([run for at, run in enumerate(runs) if at not in matched], UNMATCHED)
+            matched_runs = list(map(runs.__getitem__, matched))
+        if not matched:
+            return
+        tokens = self._settlement.allocate(len(matched))
+        self._deliver(deliver_messages(runs, merged, tokens))
+        if len(parts) == 1 or all(len(part.runs) == len(matched) for part in parts):
+            self._rounds.open(matched_runs, tokens, len(parts))
+            return
+        # A connection point that confirms nothing must not delay the readings that it did not receive.
+        waits = Counter(at for part in parts for at in part.runs)
+        for at, token in zip(matched, tokens, strict=True):
+            self._track_reading(runs[at], token, waits[at])
+
+    def _track_reading(self, run: Run, token: int, waits: int) -> None:
+        """Track a delivered reading like any other run, until `waits` connection points have confirmed `token`."""
+        key = (run.publisher, run.instance)
+        publisher = self._publisher(key, run)
+        publisher.released = max(publisher.released, run.first_sequence)
+        pending = Pending(waits, run.client, run.first_sequence, [], False, MATCHED, waits)
+        publisher.pending.append(pending)
+        self._settlement.tokens[token] = (key, publisher, pending)
+
+    def _deliver(self, messages: list[tuple[int, Deliver]]) -> None:
+        for slot, message in messages:
+            self.counters["notifications"] += len(message.publication) // 4
+            self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
 
     def _publisher(self, key: PublisherKey, run: Run) -> Publisher:
         """Return the deduplication state of these publications' publisher, creating it if necessary."""
@@ -418,6 +461,7 @@ class ExitPoint:
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
         self._next = view
+        self._rounds.split_all()
         self._handover = Handover(self._slot, self._view, view, self._publishers)
         self._epoch_done_sent = False
 
@@ -485,6 +529,7 @@ class ExitPoint:
         self._streams.clear()
         self._publishers.clear()
         self._settlement.reset()
+        self._rounds.clear()
         self._rebuilding = None
         if self._written is not None:
             self._written.reset()

@@ -8,7 +8,7 @@ if the publisher requested that. Acknowledgements are cumulative and in order.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
 from cluster.messages import (
@@ -19,6 +19,7 @@ from cluster.messages import (
     Instruction,
     Peer,
     PublisherSettled,
+    Run,
     Send,
     slot_of,
 )
@@ -42,10 +43,23 @@ class Settlement:
 
         Connection points echo the id to confirm receipt.
         """
-        tokens = range(self._next_token, self._next_token + len(waiting))
-        self._next_token = tokens.stop
+        tokens = self.allocate(len(waiting))
         self.tokens.update(zip(tokens, waiting, strict=True))
         return tokens
+
+    def allocate(self, count: int) -> range:
+        """Return unused delivery ids, which the caller tracks."""
+        tokens = range(self._next_token, self._next_token + count)
+        self._next_token = tokens.stop
+        return tokens
+
+    def acknowledge_readings(self, runs: Iterable[Run], outcome: Outcome) -> None:
+        """Queue the acknowledgements of device readings, whose publishers have no earlier publication pending."""
+        by_slot = self.acknowledgements
+        for run in runs:
+            acknowledgements, outcomes = by_slot[run.client >> SESSION_BITS]
+            acknowledgements.append((run.client, run.first_sequence, []))
+            outcomes.append(outcome)
 
     def delivered(self, tokens: list[int]) -> Iterator[Waiting]:
         """Record confirmed delivery ids (tokens), and yield the publications that `settle` can now acknowledge."""

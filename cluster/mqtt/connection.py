@@ -54,7 +54,7 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_delivery import plain_packets
 from cluster.mqtt.plain_reading import PlainReader, plain_pubacks
-from cluster.mqtt.publishing import MqttPublishing
+from cluster.mqtt.publishing import MqttPublishing, Reading
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
@@ -236,6 +236,18 @@ class MqttConnection:
         self._work()
         return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client or link.to_log)
 
+    def take_reading(self, data: bytes, now_us: int, next_tick: TickTime) -> Reading | None:
+        """Handle bytes like `received` if they are one typical PUBLISH, and return the publication to the caller.
+
+        Returns None if `received` must handle the bytes.
+        """
+        link = self.link
+        if not self._is_idle or link.is_over or link.to_broker:
+            return None
+        link.now_us = now_us
+        self._heard = next_tick
+        return self._publishing.take_reading(self._plain, data)
+
     def _work(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
         waiting, link = self._waiting, self.link
@@ -389,6 +401,18 @@ class MqttConnection:
         if link.is_over or link.to_client or self.is_persistent or not self._exchanges.takes_plain:
             return b""
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
+
+    def acknowledge_directly(self, frame: Acknowledged) -> bytes | None:
+        """Handle an Acknowledged frame, and return the replies for the caller to write directly to the socket.
+
+        Returns None, having done nothing, if `handle_frame` must handle the frame.
+        """
+        link = self.link
+        if not self._is_idle or link.is_over or frame.rejected or frame.not_kept or self._publishing.has_qos_2:
+            return None
+        self._publishing.acknowledged(frame)
+        data, link.to_client = b"".join(link.to_client), []
+        return data
 
     def handle_frame(self, frame: ServerFrame) -> None:
         """Handle a frame from the connection point."""

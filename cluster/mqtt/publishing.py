@@ -28,6 +28,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
@@ -52,6 +53,12 @@ _pack_length = struct.Struct("<I").pack
 
 DIGEST_PREFIX = "topic:"
 """Prefix of the hashed key under which a message is retained when its topic is too long to be the key."""
+
+RETAIN = 1
+"""The retain flag in the first byte of a PUBLISH."""
+
+Reading = tuple[int, int, bytes]
+"""A device's single message, as (sequence number, QoS, encoded publication)."""
 
 _NO_KEYS: list[str] = []
 _ACCEPTED = Reason.SUCCESS, ""
@@ -118,6 +125,11 @@ class MqttPublishing:
         """The packet that waits for credit, with its encoded publication."""
         self._will: tuple[PublishPacket, bytes] | None = None
 
+    @property
+    def has_qos_2(self) -> bool:
+        """Whether a QoS 2 message awaits its PUBREC or PUBREL."""
+        return bool(self._to_be_released)
+
     def allow(self, upto: int, window: int, window_bytes: int) -> None:
         """Apply the flow control window for publishing that the connection point has granted."""
         self._window_upto = max(self._window_upto, upto + window)
@@ -172,6 +184,27 @@ class MqttPublishing:
         self._topics.append(packet.topic)
         self._in_flight_bytes = in_flight_bytes + size
         return True
+
+    def take_reading(self, plain: PlainReader, data: bytes) -> Reading | None:
+        """Number a read that is one plain, unretained PUBLISH, for the caller to publish without a frame.
+
+        Returns None, having changed nothing, for any other read and if the client has no credit.
+        """
+        sequence = self._next
+        if sequence > self._window_upto or self._in_flight_bytes >= self._window_bytes or self._repeating is not None:
+            return None
+        found = None if not data or data[0] & RETAIN else plain.read(data, self._link.version)
+        if found is None:
+            return None
+        packet, publication = found
+        if packet.qos:
+            self._unanswered.append(_Unanswered(sequence, packet.packet_id, 1))
+        size = len(publication)
+        self._next = sequence + 1
+        self._sizes.append(size)
+        self._topics.append(packet.topic)
+        self._in_flight_bytes += size
+        return sequence, packet.qos, publication
 
     def _log(self, outcome: str, topic: str, reason: str) -> None:
         self._link.log(outcome, f"topic {topic[:100]!r}: {reason}")
@@ -258,15 +291,21 @@ class MqttPublishing:
 
     def acknowledged(self, frame: Acknowledged) -> None:
         """Apply the broker's acknowledgement of publications, and send the PUBACKs and PUBRECs that are now due."""
-        self.allow(frame.upto, frame.window, frame.window_bytes)
+        upto = frame.upto
+        self.allow(upto, frame.window, frame.window_bytes)
         if frame.rejected or frame.not_kept:
             self._record_failures(frame)
-        if (count := frame.upto - self._acknowledged) > 0:
-            self._acknowledged = frame.upto
-            self._in_flight_bytes -= sum(self._sizes[:count])
-            del self._sizes[:count], self._topics[:count]
+        if (count := upto - self._acknowledged) > 0:
+            self._acknowledged = upto
+            if upto + 1 == self._next:
+                self._in_flight_bytes = 0
+                self._sizes.clear()
+                self._topics.clear()
+            else:
+                self._in_flight_bytes -= sum(self._sizes[:count])
+                del self._sizes[:count], self._topics[:count]
             if self._deletions:
-                self._deletions = {sequence for sequence in self._deletions if sequence > frame.upto}
+                self._deletions = {sequence for sequence in self._deletions if sequence > upto}
         self._answer()
         if self._outcomes:  # QoS 0 messages get no reply, so discard their errors
             listed = {one.sequence for one in self._unanswered}

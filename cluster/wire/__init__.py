@@ -7,5 +7,6 @@ mqtt_state   the stored packet identifiers and will of a persistent MQTT session
 codec        encoding, decoding and framing
 lane         the link between two processes, with sequence numbers, acknowledgements and retransmission
 columns      arrays of integers packed into bytes
+rounds       packing the readings of many devices into one run
 sequences    sets of sequence numbers, and per-publisher watermarks for deduplication
 """

@@ -3,6 +3,8 @@
 Frames made from a client's packets are submitted at once. A frame for the client is also translated at once, but the
 resulting bytes, and any frames it triggers, are buffered until `MqttClients.flush` runs at the end of the event. So a
 client gets one write per event, and the connection point is never re-entered.
+
+A device's single reading takes a shorter path: it is published without a frame, and its PUBACK is written at once.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from cluster.connection_point.clients.forwarded_clients import (
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.mqtt.system_topics import SystemTopics
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.messages import (
@@ -38,7 +41,7 @@ from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Bye, ClientFrame, Move, ServerFrame, Welcome
+from cluster.wire.frames import Acknowledged, Bye, ClientFrame, Move, ServerFrame, Welcome
 
 SILENT_HEARTBEATS = 3
 """A proxied MQTT client is disconnected if its session's connection point is silent for this many heartbeats."""
@@ -56,6 +59,7 @@ class MqttClients:
         payloads: PayloadReader,
         connections: Connections,
         turns: Turns,
+        intake: PublicationIntake,
         forwarded: ForwardedClients,
         system_topics: SystemTopics,
     ) -> None:
@@ -64,6 +68,7 @@ class MqttClients:
         self.gate = gate
         self.connections = connections
         self.turns = turns
+        self.intake = intake
         self.forwarded = forwarded
         self.system_topics = system_topics
         self.home_timeout_ms = SILENT_HEARTBEATS * config.timing.client_heartbeat_ms
@@ -141,9 +146,16 @@ class MqttEndpoint(SocketEndpoint):
     # From the socket ----------------------------------------------------------------------------------------------
 
     def received(self, data: bytes) -> None:
-        owner, link = self._owner, self._link
+        owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
-        if self._protocol.received(data, owner.clock.time_us, owner.next_tick) or self._home is not None:
+        now_us = owner.clock.time_us
+        if owner.intake.takes_reading(connection) and (
+            reading := self._protocol.take_reading(data, now_us, owner.next_tick)
+        ):
+            owner.intake.publish_reading(connection, reading)
+            return
+        link = self._link
+        if self._protocol.received(data, now_us, owner.next_tick) or self._home is not None:
             owner.pending[self._number] = self
         if link.is_over:
             self.flush()  # end the session now, since the next read may be this client's new connection
@@ -162,7 +174,11 @@ class MqttEndpoint(SocketEndpoint):
     # From the connection point ------------------------------------------------------------------------------------
 
     def send(self, frame: ServerFrame) -> None:
-        if self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
+        if type(frame) is Acknowledged and (data := self._protocol.acknowledge_directly(frame)) is not None:
+            if data and not self._is_disconnected:
+                self._owner.system_topics.bytes_sent += len(data)
+                self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
+        elif self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
             self._translate(frame)
 
     def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:

@@ -1,8 +1,8 @@
 """Batches publications and subscription changes into messages for the access points, preserving their order.
 
-Publications are buffered until the end of the round. Changes are buffered until the end of the event or, while a single
-client has queued frames, for a few rounds, so thousands of new subscriptions need only a few dozen messages. Adding
-one kind first flushes the other kind for the same access point.
+Publications are buffered until the end of the round, and a round of device readings is sent as one run. Changes are
+buffered until the end of the event or, while a single client has queued frames, for a few rounds, so thousands of new
+subscriptions need only a few dozen messages. Adding one kind first flushes the other kind for the same access point.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections import defaultdict
 
 from cluster.connection_point.state.output import Output
 from cluster.messages import ChangeSubscriptions, Peer, Publications, Run, Send, SubscriptionChange
+from cluster.wire.rounds import packed
 
 MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
@@ -94,7 +95,7 @@ class Forwarder:
             message = Publications([run], lengths, payload)
         else:
             runs, all_lengths, payloads, _ = zip(*gathered, strict=True)
-            message = Publications(list(runs), b"".join(all_lengths), b"".join(payloads))
+            message = Publications(packed(runs), b"".join(all_lengths), b"".join(payloads))
         self._out.append(Send(access_point, message))
 
     def _send_changes(self, access_point: Peer) -> None:

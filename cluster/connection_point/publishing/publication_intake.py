@@ -14,6 +14,7 @@ No application waits for the acknowledgement of a publication with `ack="none"` 
 
 from __future__ import annotations
 
+import struct
 from bisect import insort
 from collections.abc import Iterable
 from functools import partial
@@ -25,7 +26,7 @@ from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
-from cluster.connection_point.records import Refusal, Session
+from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -36,6 +37,7 @@ from cluster.connection_point.valid.validity import Validity
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.publishing import Reading
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX
@@ -47,6 +49,8 @@ REPORT_EVERY = 64
 
 Renewals are staggered between clients, so devices that started together are not all renewed at once.
 """
+
+_pack_length = struct.Struct("<I").pack
 
 _Entry = tuple[tuple[int, int, list[tuple[int, str]]], tuple[int, int, int]]
 """One entry of an exit point's Acknowledge message, with its counts of matched, rejected and duplicate publications."""
@@ -134,12 +138,12 @@ class PublicationIntake:
         last = first + count - 1
         self.credit.take(session, last, count, size)
         publications.next_sequence = last + 1
-        can_wait = False
+        can_wait = is_reading = False
         if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
         elif publications.is_mqtt and count == 1 and not publications.unacknowledged:
             has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
-            can_wait = has_bytes and last < publications.credit_upto
+            can_wait, is_reading = has_bytes and last < publications.credit_upto, True
         # A client never resends more publications than its window holds.
         oldest, settled = last - self._flow.publish_window, publications.settled
         run = Run(
@@ -153,11 +157,10 @@ class PublicationIntake:
             frame.time_us,
             settled if settled > oldest else oldest,
             can_wait,
+            is_reading,
         )
         if not session.permission.unrestricted_publish:
-            published = partial(self.published, session)
-            lengths, payload, refused = publications.refused.authorize(published, first, lengths, payload)
-            self._counters["refused_publish"] += refused
+            lengths, payload = self._authorized(session, first, lengths, payload)
         taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
         self._recent.accepted.append(run)
@@ -166,6 +169,51 @@ class PublicationIntake:
         if frame.valid_for_ms:
             self._keep(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
+
+    def takes_reading(self, connection: Connection) -> bool:
+        """Return whether an MQTT client's next message may go to `publish_reading` instead of through its scheduler.
+
+        The client must have nothing queued or in flight, which also limits it to one such message per round.
+        """
+        session = connection.session
+        if session is None or connection.backlog or connection.full_ms is not None or self._membership.recovering:
+            return False
+        own, after = session.publications, connection.publishes_after
+        return own.next_sequence is not None and not own.unacknowledged and (not after or self._journal.has(after))
+
+    def publish_reading(self, connection: Connection, reading: Reading) -> None:
+        """Accept one unretained MQTT message with QoS 0 or 1, for which the client has credit.
+
+        The result is that of `publish`, without the cost of a frame. `takes_reading` must be true.
+        """
+        session, (sequence, qos, payload) = connection.session, reading
+        assert session is not None, "a reading before the login"
+        own, size = session.publications, len(payload)
+        assert sequence == own.next_sequence, f"{session.client_id}: {sequence} where {own.next_sequence} was due"
+        self.credit.take(session, sequence, 1, size)
+        own.next_sequence = sequence + 1
+        if qos:
+            own.awaited = sequence
+        can_wait = not qos and own.unreported_bytes + size < own.granted_window_bytes and sequence < own.credit_upto
+        connection.heard_ms, now_us = self._clock.now_ms, self._clock.time_us
+        settled = max(own.settled, sequence - self._flow.publish_window)
+        run = Run(session.client_id, session.instance, own.key, sequence, 1, now_us, False, 0, settled, can_wait, True)
+        lengths = _pack_length(size)
+        if not session.permission.unrestricted_publish:
+            lengths, payload = self._authorized(session, sequence, lengths, payload)
+        taken = (run, lengths, payload, size)
+        own.unacknowledged.append(taken)
+        self._recent.accepted.append(run)
+        self._counters["accepted"] += 1
+        session.traffic.published += 1
+        self._forwarder.publish(session.access_point, taken)
+
+    def _authorized(self, session: Session, first: int, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
+        """Return the lengths and payload of publications after applying the user's role to them."""
+        published = partial(self.published, session)
+        lengths, payload, refused = session.publications.refused.authorize(published, first, lengths, payload)
+        self._counters["refused_publish"] += refused
+        return lengths, payload
 
     def _keep(self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int) -> None:
         """Retain a frame's publications for later subscribers. `payloads` have the user's role applied to them."""

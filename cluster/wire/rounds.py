@@ -1,0 +1,40 @@
+"""Packs a round of device readings into one run, which access points and matchers forward without decoding it.
+
+A *reading* is a publication whose run has `is_reading` set. A *round* is the readings that a connection point accepts
+between two Drained events, usually in one poll of the devices' sockets. Each reading keeps its publisher's name,
+instance and sequence number, so `unpacked` restores exactly the runs that were packed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+
+import msgspec
+
+from cluster.messages import Run
+
+PACKED_FROM = 4
+"""The smallest number of readings that costs less to pack and unpack than to forward as separate runs."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(list[Run]).decode
+_is_reading = attrgetter("is_reading")
+
+
+def are_readings(runs: Iterable[Run]) -> bool:
+    return all(map(_is_reading, runs))
+
+
+def packed(runs: Sequence[Run]) -> list[Run]:
+    """Return one run that stands for all of `runs` if they are a round of readings, and otherwise `runs`."""
+    if len(runs) < PACKED_FROM or not are_readings(runs):
+        return list(runs)
+    return [Run("", 0, 0, 0, len(runs), runs[len(runs) // 2].time_us, readings=_encode(runs))]
+
+
+def unpacked(runs: list[Run]) -> list[Run]:
+    """Return `runs` with each packed round replaced by the runs of its readings."""
+    if len(runs) == 1:
+        return _decode(runs[0].readings) if runs[0].readings else runs
+    return [one for run in runs for one in (_decode(run.readings) if run.readings else (run,))]

@@ -1,0 +1,85 @@
+"""Tests that tracking a round of device readings as one unit changes no delivery and no acknowledgement."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.messages import COORDINATOR_PEER, Acknowledge, Drained, Received, Run, client_key
+from cluster.wire.rounds import packed
+from tests.unit.exit_point.test_exit_point import Bench, result
+from tests.unit.views import prepare, view
+
+HERE, THERE = client_key(0, 1), client_key(1, 1)
+
+
+def reading(device, sequence=1):
+    return Run(f"d{device}", device, client_key(device % 2, 100 + device), sequence, 1, 5, is_reading=True)
+
+
+def acknowledged_devices(bench):
+    return sorted((client & 0xFF) - 100 for client, _, _ in bench.acknowledged())
+
+
+def test_a_confirmed_round_leaves_no_state_per_device():
+    bench = Bench()
+    bench.join(result(packed([reading(device) for device in range(6)]), {at: {HERE: [1]} for at in range(1, 6)}))
+    assert acknowledged_devices(bench) == [0], "an unmatched reading waits for nobody"
+    assert bench.machine.gauges()["unacknowledged_runs"] == 5
+    bench.delivered(*(token for _, token in bench.tokens()))
+    assert acknowledged_devices(bench) == [1, 2, 3, 4, 5]
+    assert [(name, sequence) for _, _, name, sequence, _, _ in bench.handed()] == [(f"d{n}", 1) for n in range(1, 6)]
+    assert bench.machine.gauges()["unacknowledged_runs"] == bench.machine.gauges()["publishers"] == 0
+
+
+def test_a_view_change_splits_the_open_rounds():
+    bench = Bench()
+    bench.join(result([reading(0), reading(1)], {0: {HERE: [1]}, 1: {HERE: [1]}}))
+    bench.feed(Received(COORDINATOR_PEER, prepare(view(epoch=2, exit_points=range(2)))))
+    assert bench.machine.gauges()["publishers"] == 2, "the handover moves them"
+    bench.delivered(*(token for _, token in bench.tokens()))
+    assert acknowledged_devices(bench) == [0, 1]
+
+
+def history(seed, *, has_rounds):
+    """Send random rounds and confirm random parts of them. Return what each step delivered and acknowledged."""
+    rng, bench, steps = random.Random(seed), Bench(), []
+    sent, acknowledged, owed = dict.fromkeys(range(12), 0), dict.fromkeys(range(12), 0), {0: [], 1: []}
+    position = 1
+    for _ in range(150):
+        if rng.random() < 0.35:
+            idle = [device for device in sent if sent[device] == acknowledged[device] or rng.random() < 0.03]
+            runs = []
+            for device in rng.sample(idle, min(len(idle), rng.randint(1, 5))):
+                is_reading = has_rounds and sent[device] == acknowledged[device]
+                sent[device] += 1
+                runs.append(replace(reading(device, sent[device]), is_reading=is_reading))
+            audiences = rng.choice([[[HERE]], [[HERE, THERE]], [[HERE], []], [[HERE], [THERE], [HERE, THERE]]])
+            found = {at: dict.fromkeys(own, (1,)) for at in range(len(runs)) if (own := rng.choice(audiences))}
+            rejected = [(at, "malformed") for at in range(len(runs)) if at not in found and rng.random() < 0.1]
+            if runs:
+                bench.join(result(packed(runs), found, sequence=position, rejected=rejected))
+                position += len(runs)
+        else:
+            slot = rng.randrange(2)
+            is_blocking = rng.random() < 0.2
+            tokens = [token for token in owed[slot] if not is_blocking or rng.random() < 0.6]
+            owed[slot] = [token for token in owed[slot] if token not in tokens]
+            bench.delivered(*tokens, connection_point=slot)
+        for slot, token in bench.tokens():
+            owed[slot].append(token)
+        bench.feed(Drained())
+        answers = [one for _, one in bench.sent if isinstance(one, Acknowledge)]
+        entries = sorted(entry for one in answers for entry in zip(one.acknowledgements, one.outcomes, strict=True))
+        for client, upto, _ in bench.acknowledged():
+            acknowledged[(client & 0xFF) - 100] = upto
+        steps.append((bench.handed(), entries, bench.machine.gauges() | {"publishers": 0}))
+    assert min(acknowledged.values()) > 3
+    return steps
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_each_reading_is_delivered_and_acknowledged_in_the_same_step_as_a_run_of_its_own(seed):
+    assert history(seed, has_rounds=True) == history(seed, has_rounds=False)

@@ -1,0 +1,161 @@
+"""Tests that a round of device readings travels as one run, and that each device keeps its identity and its order."""
+
+from __future__ import annotations
+
+import random
+
+import msgspec
+import pytest
+
+from cluster.config import Flow
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.messages import (
+    ACCESS_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    MATCHER,
+    ClientConnected,
+    Died,
+    OperatorRequest,
+    Peer,
+    Publications,
+    Send,
+)
+from cluster.mqtt.packets import PubackPacket, PublishPacket, PubrecPacket, SubscribePacket, TopicRequest
+from cluster.wire import frames
+from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
+from cluster.wire.columns import UINT32, UINT64, unpack
+from tests.unit.mqtt.test_many_devices import Fleet
+from tests.unit.mqtt.test_plain import tick_all
+
+DEVICES = range(1, 9)
+PROGRAM = 99
+
+
+def publish(fleet, turn, qos=0):
+    fleet.send({n: PublishPacket(str(n), b"%d" % turn, qos, packet_id=turn * qos) for n in DEVICES})
+
+
+def started(flow=None, filter="value >= 0", window=10_000):
+    """Return a fleet whose devices have published once, and whose SDK client subscribes with the policy `block`."""
+    fleet = Fleet(len(DEVICES), flow)
+    publish(fleet, 1)
+    fleet.wait(100)
+    fleet.assembly.feed(fleet.peer, ClientConnected(PROGRAM))
+    for frame in frames.Hello(frames.VERSION, "program", 1, window), frames.Subscribe(1, 0, filter, "block"):
+        fleet.send({PROGRAM: encode_frame(frame)})
+        fleet.wait(100)
+    return fleet
+
+
+def notified(fleet):
+    """Return the (publisher, sequence) of each notification that the SDK client has received."""
+    received = map(decode_server_frame, FrameReader(1 << 24).feed(bytes(fleet.written[PROGRAM])))
+    return [
+        (frame.runs[run][0], sequence)
+        for frame in received
+        if isinstance(frame, frames.Notify)
+        for run, sequence in zip(unpack(UINT32, frame.run), unpack(UINT64, frame.sequence), strict=True)
+    ]
+
+
+def forwarded_runs(fleet):
+    """Return a list that collects the publication count of each run that the connection point forwards."""
+    counts = []
+
+    def record(_, instructions):
+        messages = [one.message for one in instructions if isinstance(one, Send)]
+        counts.extend(run.count for one in messages if isinstance(one, Publications) for run in one.runs)
+        return instructions
+
+    fleet.assembly.instruct = record
+    return counts
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_a_round_is_one_run_and_subscribers_see_each_device(qos):
+    fleet = started()
+    fleet.send({1: SubscribePacket(1, (TopicRequest("#", 0, no_local=True),))})
+    fleet.wait(100)
+    counts = forwarded_runs(fleet)
+    publish(fleet, 2, qos)
+    fleet.wait(100)
+    assert counts == [len(DEVICES)]
+    assert notified(fleet) == [(f"device-{number}", 2) for number in DEVICES]
+    assert [packet.topic for packet in fleet.got(1)] == [str(number) for number in DEVICES[1:]]
+    assert fleet.assembly.roles[fleet.peer].machine.parts.recent.taken_us("device-3", 2) is not None
+    assert fleet.gauges()["in_flight"] == 0
+
+
+def test_a_blocked_subscriber_delays_only_the_devices_that_it_matches():
+    fleet = started(Flow(queue_messages=1), 'topic == "3"', window=1)
+    for turn in range(2, 8):
+        publish(fleet, turn, 1)
+        fleet.wait(50)
+    answered = {number: len(fleet.got(number, PubackPacket)) for number in DEVICES}
+    assert answered.pop(3) < 6
+    assert set(answered.values()) == {6}
+
+
+def scale(fleet, **layers):
+    fleet.assembly.request(OperatorRequest("scale", msgspec.json.encode(layers)))
+
+
+def crash(fleet, layer):
+    peer = min(peer for peer in fleet.assembly.roles if peer.layer == layer)
+    died = Died(peer, fleet.assembly.incarnations[peer], "killed")
+    fleet.assembly.crash(peer)
+    fleet.assembly.feed(COORDINATOR_PEER, died)
+
+
+def play(seed):
+    """Mix readings with retained and QoS 2 messages while slices crash and layers are scaled, and check the result."""
+    rng, fleet = random.Random(seed), started()
+    counts, sent = forwarded_runs(fleet), {number: [] for number in DEVICES}
+    scale(fleet, access_points=rng.randint(1, 2), exit_points=rng.randint(1, 2), matcher_copies=rng.randint(1, 2))
+    for turn in range(2, 60):
+        batch = {}
+        for number in DEVICES:
+            qos, retain = rng.choices([(0, False), (1, False), (1, True), (2, False)], [80, 16, 2, 2])[0]
+            batch[number] = PublishPacket(str(number), b"%d" % turn, qos, retain, packet_id=turn if qos else 0)
+            sent[number].append(batch[number])
+        fleet.send(batch)
+        for _ in range(rng.choice([3, 10, 100])):
+            fleet.step()
+        if rng.random() < 0.04:
+            crash(fleet, rng.choice([ACCESS_POINT, MATCHER, EXIT_POINT]))
+        elif rng.random() < 0.08:
+            scale(fleet, **{rng.choice(["access_points", "matchers", "exit_points"]): rng.randint(1, 3)})
+        tick_all(fleet)
+        if rng.random() < 0.6:
+            fleet.settle()
+    for _ in range(100):
+        tick_all(fleet)
+        fleet.settle()
+    got, by_program = fleet.got(0)[len(DEVICES) :], notified(fleet)
+    for number, packets in sent.items():
+        assert [one.payload for one in got if one.topic == str(number)] == [one.payload for one in packets]
+        assert [sequence for name, sequence in by_program if name == f"device-{number}"] == list(range(2, 60))
+        answers = fleet.got(number, PubackPacket | PubrecPacket)
+        assert [one.packet_id for one in answers] == [one.packet_id for one in packets if one.qos]
+    assert fleet.gauges()["unacknowledged_bytes"] == fleet.gauges()["in_flight"] == 0
+    assert not fleet.assembly.roles[Peer(EXIT_POINT, 0)].gauges()["unacknowledged_runs"]
+    return counts
+
+
+def test_no_device_overtakes_itself_or_is_delivered_twice_while_the_cluster_changes():
+    assert sum(count > 1 for seed in range(4) for count in play(seed)) > 10
+
+
+def test_readings_without_frames_change_nothing_that_clients_get(monkeypatch):
+    def written():
+        rng, fleet = random.Random(1), started(Flow(publish_window=3))
+        for turn in range(2, 40):
+            publish(fleet, turn, rng.randrange(2))
+            fleet.wait(rng.choice([0, 50, 50, 50]))
+        fleet.wait(200)
+        return [bytes(fleet.written[number]) for number in DEVICES], sorted(notified(fleet)), fleet.gauges()
+
+    direct = written()
+    monkeypatch.setattr(PublicationIntake, "takes_reading", lambda *_: False)
+    assert direct == written()
