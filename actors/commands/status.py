@@ -190,6 +190,15 @@ def lost_members(document: dict[str, Any]) -> list[str]:
     return [f"{row['layer']} {row['slot']}" for row in document.get("members", []) if row.get("state") == "lost"]
 
 
+def _coordinator_line(process: Mapping[str, Any]) -> str:
+    active, standby = f"pid {process['pid']}", f"pid {process.get('standby_pid')}"
+    if "standby_pid" not in process:
+        return f"coordinator: {active}"
+    if process.get("standby_host") != process.get("host"):
+        active, standby = f"{active} on {process['host']}", f"{standby} on {process['standby_host']}"
+    return f"coordinator: {active}, {standby} stands by"
+
+
 def describe(document: dict[str, Any]) -> str:
     summary = [f"cluster {document.get('name')}: {document.get('state')}", f"view {document.get('epoch')}"]
     if has_copies(document):
@@ -201,8 +210,7 @@ def describe(document: dict[str, Any]) -> str:
     lines = [", ".join(summary)]
     process = document.get("coordinator")
     if process is not None:
-        waits = process.get("standby_pid")
-        lines.append(f"coordinator: pid {process['pid']}" + ("" if waits is None else f", pid {waits} stands by"))
+        lines.append(_coordinator_line(process))
     operation = document.get("operation")
     if operation is not None and operation["state"] == "running":
         lines.append(describe_operation(operation))

@@ -3,6 +3,9 @@
 database       opens SQLite files, and runs transactions
 postgres       connects to PostgreSQL, and fences its writers
 store          the coordinator's state and its history of operations
+postgres_coordinator  the same state in PostgreSQL
+lease          records which coordinator is active, and its address
+store_calls    runs the coordinator's calls to the store off its event loop
 session_store  a connection point's durable sessions, valid publications and dead letters
 output_writer  an exit point's matched output
 output_storage selects where the matched output's write-ahead files are stored

@@ -597,6 +597,8 @@ def test_status_as_text() -> None:
     assert describe(STATUS | {"coordinator": process}).splitlines()[1] == "coordinator: pid 5"
     process["standby_pid"] = 6
     assert describe(STATUS | {"coordinator": process}).splitlines()[1] == "coordinator: pid 5, pid 6 stands by"
+    process |= {"host": "10.0.0.1", "standby_host": "10.0.0.2"}
+    assert "pid 5 on 10.0.0.1, pid 6 on 10.0.0.2 stands by" in describe(STATUS | {"coordinator": process})
     assert "1 process LOST" in describe(LOST)
     assert lost_members(LOST) == ["matcher 0"]
     assert lost_members(STATUS) == []
