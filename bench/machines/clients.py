@@ -112,15 +112,13 @@ class Clients:
         async with self._connect(name) as client:
             for number in itertools.takewhile(lambda _: self._is_publishing, itertools.count()):
                 is_rare = number % RARE == 0
-                await client.publish(
-                    _reading(name, number) | {"rare": is_rare}, valid_for=math.inf if is_rare else None
-                )
+                await client.publish(_reading(name, number) | {"rare": is_rare}, valid_for=math.inf if is_rare else 0)
                 self.ledger.sent[name].acknowledged += 1
                 await asyncio.sleep(INTERVAL_S)
 
     async def _connect_mqtt(self, name: str) -> paho.Client:
         """Connect a device with a persistent session, which reconnects half a second after losing its connection."""
-        client = paho.Client(CallbackAPIVersion.VERSION2, f"{USER}/{name}", clean_session=False)
+        client = paho.Client(CallbackAPIVersion.VERSION2, name, clean_session=False)
         client.username_pw_set(USER, self._password)
         client.tls_set(self._ca)
         client.reconnect_delay_set(0.5, 0.5)  # type: ignore[arg-type]  # paho annotates whole seconds

@@ -39,6 +39,7 @@ from bench.machines.capture import Capture
 from bench.machines.clients import MARKER, Clients
 from bench.machines.hosts import BRIDGE_ADDRESS, Host, isolate
 from bench.machines.site import Site, install, start_cluster
+from cluster.errors import KittiwakeError
 
 WRONG = ("lost", "duplicated", "out_of_order")
 
@@ -133,15 +134,14 @@ class Trial:
 
     def _wait_until_repaired(self) -> None:
         """Wait until every node has a connection point and its spare processes, and a standby coordinator runs."""
-        asked = itertools.cycle(self._site.nodes)
 
         def is_repaired() -> bool:
-            with contextlib.suppress(RuntimeError):  # no coordinator answers yet
-                self._status = self._site.status(next(asked))
+            with contextlib.suppress(KittiwakeError):  # no coordinator answers yet
+                self._status = self._site.status()
                 return _is_whole(self._status, len(self._site.nodes))
             return False
 
-        self._wait("the cluster has repaired itself", is_repaired, 1.0)
+        self._wait("the cluster has repaired itself", is_repaired, 0.5)
 
     def _wait(self, what: str, condition: Callable[[], bool], interval_s: float) -> None:
         deadline = time.monotonic() + self._options.timeout

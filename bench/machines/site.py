@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
-import json
 import os
 import re
 import secrets
@@ -15,12 +15,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import yaml
 
+from actors.commands.admin_client import read_status
 from bench.common.brokers import THIS_CHECKOUT
 from bench.common.servers import START_S, PostgresServer, S3Server, find_program, redis_server, s3_server, serving
 from bench.machines.clients import SDK_PORT, USER
 from bench.machines.hosts import BRIDGE_ADDRESS, PUBLIC_ADDRESS, Host
+from cluster.config import load_config
 
 CONFIGS = THIS_CHECKOUT / "configs"
 RAY_PORT = 6379
@@ -57,9 +60,10 @@ class Site:
         """Run a `kittiwake` command on a host, and return its output. Raises RuntimeError if it fails."""
         return host.run(sys.executable, "-m", "actors.cli", *arguments, "--config", "machines.yaml")
 
-    def status(self, host: Host) -> dict[str, Any]:
-        document: dict[str, Any] = json.loads(self.kittiwake(host, "status", "--json"))
-        return document
+    def status(self) -> dict[str, Any]:
+        """Return the cluster's status, without the CPU time that a command needs. Raises KittiwakeError."""
+        config = load_config(self.image / "machines.yaml")
+        return asyncio.run(read_status(msgspec.structs.replace(config, data_directory=f"{self.image}.cache")))
 
 
 @contextlib.contextmanager
