@@ -18,6 +18,7 @@ import asyncio
 import contextlib
 import tempfile
 from collections.abc import AsyncIterator
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
@@ -25,11 +26,13 @@ from bench.common.environment import environment
 from bench.common.load import PATIENT
 from bench.common.printing import show
 from bench.common.servers import LOOPBACK, START_S, PostgresServer, find_program, serving, unused_port
+from bench.common.workers import Workers
 from bench.durable.clients import Clients, JetStreamClients, KittiwakeClients
 from bench.durable.load import ERRORS, LOADS, measure
-from cluster.config import ClientPort, Config, LaneSettings, LaneTls, RaySettings, StoreSettings
+from cluster.config import ClientPort, Config, LaneSettings, LaneTls, Metrics, RaySettings, StoreSettings
 
-CASES = ("sqlite", "postgres", "jetstream", "plain", "tls")
+COMPARISONS = (("sqlite", "postgres", "jetstream"), ("plain", "tls"))
+CASES = [case for cases in COMPARISONS for case in cases]
 RATIOS = {"postgres_to_sqlite": ("postgres", "sqlite"), "tls_to_plain": ("tls", "plain")}
 REPLICAS = 3
 OTHER_MACHINE = "127.0.0.2"
@@ -57,6 +60,7 @@ async def kittiwake(case: str, directory: Path) -> AsyncIterator[Clients]:
             name="bench",
             data_directory=str(directory),
             client_port=ClientPort(port=0),
+            metrics=Metrics(port=0),
             timing=PATIENT,
             store=StoreSettings(url),
             ray=RaySettings(spares=0, lane_host=None if is_durable else OTHER_MACHINE),
@@ -94,10 +98,32 @@ async def jetstream(directory: Path) -> AsyncIterator[Clients]:
         yield JetStreamClients(url)
 
 
-async def run_case(case: str, seconds: float, runs: int) -> dict[str, Any]:
+def host(case: str, pipe: Connection) -> None:
+    """Run a case's servers until a message arrives. Each case needs its own process, which can join only one Ray."""
+
+    async def serve(directory: Path) -> None:
+        async with jetstream(directory) if case == "jetstream" else kittiwake(case, directory) as clients:
+            pipe.send(clients)
+            with contextlib.suppress(EOFError):
+                await asyncio.to_thread(pipe.recv)
+
     with tempfile.TemporaryDirectory(prefix="kittiwake-bench-") as folder:
-        async with jetstream(Path(folder)) if case == "jetstream" else kittiwake(case, Path(folder)) as clients:
-            return await measure(clients, seconds, runs)
+        asyncio.run(serve(Path(folder)))
+    pipe.send(None)
+
+
+async def compare(cases: list[str], seconds: float, runs: int) -> dict[str, dict[str, Any]]:
+    with contextlib.closing(Workers()) as hosts:
+        for case in cases:
+            hosts.start(case, host, case)
+        try:
+            return await measure({case: await hosts.receive(case) for case in cases}, seconds, runs)
+        finally:
+            for case in cases:
+                with contextlib.suppress(OSError, RuntimeError):  # it has failed
+                    hosts.send(case, None)
+                    while await hosts.receive(case) is not None:
+                        pass
 
 
 def ratios(results: dict[str, Any]) -> dict[str, dict[str, float]]:
@@ -112,10 +138,13 @@ def ratios(results: dict[str, Any]) -> dict[str, dict[str, float]]:
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.durable", description=__doc__.partition("\n")[0])
     parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES)
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of each run")
-    parser.add_argument("--runs", type=int, default=3, help="runs of each load in each case")
+    parser.add_argument("--seconds", type=float, default=2.0, help="length of each run")
+    parser.add_argument("--runs", type=int, default=7, help="runs of each load in each case")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
-    results = {case: asyncio.run(run_case(case, options.seconds, options.runs)) for case in options.cases}
+    results: dict[str, dict[str, Any]] = {}
+    for cases in COMPARISONS:
+        chosen = [case for case in cases if case in options.cases]
+        results |= asyncio.run(compare(chosen, options.seconds, options.runs))
     show(results | ratios(results) | {"loads": LOADS, "environment": environment()}, as_json=options.json)
     return int(any(result[error] for result in results.values() for error in ERRORS))

@@ -1,4 +1,4 @@
-"""Drives one broker from a publisher process and a subscriber process, and checks every delivery."""
+"""Drives each broker from a publisher process and a subscriber process, and checks every delivery."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import statistics
 import time
 from collections.abc import Iterator
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, NamedTuple
 
 from bench.common.process import busy_s, run
 from bench.common.workers import Workers
@@ -101,35 +101,71 @@ def publishers(clients: Clients, pipe: Connection) -> None:
     run(_publish(clients, pipe))
 
 
-async def measure(clients: Clients, seconds: float, runs: int) -> dict[str, Any]:
-    """Return each load's median rate of acknowledged and delivered readings, and the errors of all runs together."""
-    results: dict[str, Any] = {}
-    errors: dict[str, int] = {}
-    with contextlib.closing(Workers()) as workers:
+class Run(NamedTuple):
+    per_second: int
+    """The rate of readings that were both acknowledged and delivered."""
+    machine_cpu_us: float
+    """The CPU time per reading of all processes on the machine, including the clients."""
+    acknowledged_ms: float
+    """The median time until a reading is acknowledged. Not measured for the load `stream`."""
+
+
+class Generator:
+    """The publisher process and the subscriber process of one broker."""
+
+    def __init__(self, clients: Clients) -> None:
+        self._workers = Workers()
         for target in (subscribers, publishers):
-            workers.start(target.__name__, target, clients)
-        for name in workers.pids:
-            await workers.receive(name)
-        total = 0
+            self._workers.start(target.__name__, target, clients)
+        self._total = 0
+        self.errors: dict[str, int] = {}
+        """The errors of all runs so far."""
+
+    async def connected(self) -> None:
+        for name in self._workers.pids:
+            await self._workers.receive(name)
+
+    async def run(self, load: str, seconds: float) -> Run:
+        workers, before, busy_before_s = self._workers, self._total, busy_s()
+        workers.send("publishers", (load, seconds))
+        begun_s, self._total, latency_s = await workers.receive("publishers")
+        workers.send("subscribers", self._total)
+        last_s, self.errors = await workers.receive("subscribers")
+        count = self._total - before
+        return Run(round(count / (last_s - begun_s)), (busy_s() - busy_before_s) / count * 1e6, latency_s * 1e3)
+
+    def close(self) -> None:
+        for name in self._workers.pids:
+            with contextlib.suppress(OSError):  # it has failed
+                self._workers.send(name, None)
+        self._workers.close()
+
+
+def summary(runs: list[Run]) -> dict[str, Any]:
+    rates, cpu_us, latencies_ms = zip(*runs, strict=True)
+    return {
+        "per_second": round(statistics.median(rates)),
+        "range": [min(rates), max(rates)],
+        "machine_cpu_us": round(statistics.median(cpu_us), 1),
+        "acknowledged_ms": round(statistics.median(latencies_ms), 2) or None,
+    }
+
+
+async def measure(brokers: dict[str, Clients], seconds: float, runs: int) -> dict[str, dict[str, Any]]:
+    """Return each broker's errors, and its results for each load.
+
+    The brokers take turns, so that a change in the machine's speed affects them all alike.
+    """
+    results: dict[str, dict[str, Any]] = {name: {} for name in brokers}
+    with contextlib.ExitStack() as closing:
+        generators = {name: closing.enter_context(contextlib.closing(Generator(one))) for name, one in brokers.items()}
+        for generator in generators.values():
+            await generator.connected()
         for load in LOADS:
-            rates, cpu_us, latencies_ms = [], [], []
+            measured: dict[str, list[Run]] = {name: [] for name in brokers}
             for duration_s in (min(WARM_UP_S, seconds), *[seconds] * runs):
-                before, busy_before_s = total, busy_s()
-                workers.send("publishers", (load, duration_s))
-                begun_s, total, latency_s = await workers.receive("publishers")
-                workers.send("subscribers", total)
-                last_s, errors = await workers.receive("subscribers")
-                rates.append(round((total - before) / (last_s - begun_s)))
-                cpu_us.append((busy_s() - busy_before_s) / (total - before) * 1e6)
-                latencies_ms.append(latency_s * 1e3)
-            results[load] = {
-                "per_second": statistics.median(rates[1:]),
-                "range": [min(rates[1:]), max(rates[1:])],
-                "machine_cpu_us": round(statistics.median(cpu_us[1:]), 1),
-            }
-            if load == "devices":
-                results[load]["acknowledged_ms"] = round(statistics.median(latencies_ms[1:]), 2)
-        for name in workers.pids:
-            workers.send(name, None)
-        await asyncio.to_thread(workers.close)
-    return results | errors
+                for name, generator in generators.items():
+                    measured[name].append(await generator.run(load, duration_s))
+            for name, (_, *timed) in measured.items():
+                results[name][load] = summary(timed)
+    return {name: result | generators[name].errors for name, result in results.items()}
