@@ -37,9 +37,11 @@ FORMAT = 3
 ROWS_PER_STATEMENT = 64
 """Maximum number of rows in one INSERT statement."""
 
+# A statement with several rows keeps an undo journal, which would otherwise be a file outside the data directory.
 _OPEN = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
+PRAGMA temp_store = MEMORY;
 CREATE TABLE IF NOT EXISTS sessions (session INTEGER PRIMARY KEY, state BLOB NOT NULL, deliveries BLOB);
 CREATE TABLE IF NOT EXISTS marks (
     session INTEGER NOT NULL, publisher TEXT NOT NULL, instance BLOB NOT NULL, sequence INTEGER NOT NULL,
