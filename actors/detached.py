@@ -35,6 +35,7 @@ from actors.startup.run_record import (
     request_stop,
 )
 from actors.storage.shared_store import SharedStore, open_store
+from actors.storage.store_import import check_imported
 from actors.storage.stored_users import check_stored_users
 from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
@@ -67,6 +68,7 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
         with open_store(config) as store:
             progress.step("waiting for another `kittiwake up` to finish")
             async with launch_lock(store):
+                check_imported(store, config, fresh=fresh)
                 check_stored_users(store, config, say)
                 progress.step("looking for a running coordinator")
                 run = await _running(store, DEAD_S) or await _start(store, config, policy, fresh, progress, say)

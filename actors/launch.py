@@ -35,6 +35,7 @@ from actors.startup.ray_output import ray_output
 from actors.startup.run_files import forget_run_file, mark_ending
 from actors.startup.run_record import DEAD_S, delete_record, has_coordinator, read_record
 from actors.storage.shared_store import open_store
+from actors.storage.store_import import check_imported
 from actors.storage.stored_users import check_stored_users
 from actors.storage.users_file import UsersFile
 from actors.supervision.spares import PREFIX
@@ -130,6 +131,7 @@ async def launch(
         with open_store(config) as store:
             if read_record(store) is not None and await has_coordinator(store, DEAD_S):
                 raise KittiwakeError(f"cluster {config.name!r} is running already; `kittiwake stop` ends it")
+            check_imported(store, config, fresh=fresh)
             check_stored_users(store, config, log.warning if say is None else say)
     if config.is_detached:  # otherwise the coordinator would serve the web page, which `launch` does not include
         config = msgspec.structs.replace(config, web=msgspec.structs.replace(config.web, enabled=False))

@@ -56,8 +56,9 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
     from actors.storage.postgres_coordinator import import_coordinator
     from actors.storage.session_import import import_sessions
     from actors.storage.store_import import Part, import_directory
+    from actors.storage.stored_users import import_users
 
-    parts: list[Part] = [import_sessions, import_coordinator]
+    parts: list[Part] = [import_sessions, import_coordinator, import_users]
     if config.output.path is not None or output_folder is not None:
         from actors.storage.output_import import import_output  # needs pyarrow
 

@@ -21,7 +21,7 @@ import msgspec
 
 from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.locks import UNSUPPORTED
-from actors.storage.postgres import Documents, Postgres
+from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.store import store_path
 from cluster.config import Config
 
@@ -49,26 +49,28 @@ def import_directory(config: Config, parts: list[Part], report: Callable[[str], 
     directory = config.directory
     if not has_sqlite_data(directory):
         raise StoreError(f"{directory} holds no cluster's data; --directory chooses another folder")
-    with _stopped(directory), _copy_of(directory) as source, contextlib.closing(Postgres(config)) as postgres:
+    with _stopped(directory), _copy_of(directory) as source, open_store(config) as store:
         marker = Marker(secrets.token_hex(8), _fingerprint(source))
-        if not _begin(postgres, marker):
+        if not _begin(store, marker):
             return False
         try:
             for part in parts:
                 for line in part(source, config):
                     report(line)
-            _replace_marker(postgres, marker, msgspec.structs.replace(marker, is_complete=True))
+            complete = msgspec.structs.replace(marker, is_complete=True)
+            if not store.replace(MARKER, msgspec.json.encode(marker), msgspec.json.encode(complete)):
+                raise StoreError(f"{store.postgres.name}: another import or a cluster has taken over the store")
         except StoreError as error:
             advice = "; the import is incomplete: run it again" * isinstance(error, StoreUnavailable)
             raise type(error)(str(error).replace(str(source), str(directory)) + advice) from error
     return True
 
 
-def check_imported(postgres: Postgres, config: Config, *, fresh: bool) -> None:
-    """Raise StoreError if a cluster would start without data that belongs in its store. The schema must exist."""
-    marker = _read_marker(postgres)
+def check_imported(store: SharedStore, config: Config, *, fresh: bool) -> None:
+    """Raise StoreError if a cluster would start without data that belongs in its store."""
+    postgres, marker = store.postgres, _read_marker(store)
     if fresh:
-        Documents(postgres).delete(MARKER)
+        store.documents.delete(MARKER)
     elif marker is not None and not marker.is_complete:
         raise StoreError(
             f"{postgres.name}: an import is running or was interrupted; `kittiwake store import` completes it, and "
@@ -125,12 +127,12 @@ def _fingerprint(source: Path) -> str:
     return digest.hexdigest()
 
 
-def _begin(postgres: Postgres, marker: Marker) -> bool:
+def _begin(store: SharedStore, marker: Marker) -> bool:
     """Leave the store with nothing but this marker. Return False if the same data was imported before."""
-    postgres.create()
+    postgres = store.postgres
     listed = "SELECT quote_ident(tablename) FROM pg_tables WHERE schemaname = current_schema AND tablename <> 'format'"
     tables = sorted(name for (name,) in postgres.run((listed, ())))
-    earlier = _read_marker(postgres)
+    earlier = _read_marker(store)
     if earlier is not None and not earlier.is_complete:
         postgres.run(
             (f"TRUNCATE {', '.join(tables)}", ()),
@@ -144,16 +146,10 @@ def _begin(postgres: Postgres, marker: Marker) -> bool:
             f"{postgres.name}: the store is not empty (tables {', '.join(used)}); use another database, or "
             f'delete all its data with: DROP SCHEMA "{postgres.schema}" CASCADE'
         )
-    Documents(postgres).put(MARKER, msgspec.json.encode(marker))
+    store.documents.put(MARKER, msgspec.json.encode(marker))
     return True
 
 
-def _read_marker(postgres: Postgres) -> Marker | None:
-    content = Documents(postgres).get(MARKER)
+def _read_marker(store: SharedStore) -> Marker | None:
+    content = store.documents.get(MARKER)
     return None if content is None else msgspec.json.decode(content, type=Marker)
-
-
-def _replace_marker(postgres: Postgres, old: Marker, new: Marker) -> None:
-    update = "UPDATE documents SET content = %s WHERE name = %s AND content = %s RETURNING true"
-    if not postgres.run((update, (msgspec.json.encode(new), MARKER, msgspec.json.encode(old)))):
-        raise StoreError(f"{postgres.name}: another import or a cluster has taken over the store")

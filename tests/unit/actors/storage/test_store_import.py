@@ -4,15 +4,14 @@ import fcntl
 import random
 import subprocess
 import sys
-from contextlib import closing
 
 import pytest
 
 from actors.storage import postgres_sessions, session_import
 from actors.storage.database import StoreError, StoreUnavailable
-from actors.storage.postgres import Postgres
 from actors.storage.session_store import slots_in
 from actors.storage.session_stores import read_dead_letters
+from actors.storage.shared_store import open_store
 from actors.storage.store_import import check_imported
 from cluster.connection_point.journal import DeadLetter, SaveSession
 from tests.outside import RELEASED, RELEASES, needs_folder
@@ -43,12 +42,13 @@ class Move:
         return result
 
     def files(self):
-        return {path: path.read_bytes() for path in self.old.directory.rglob("*") if path.is_file()}
+        """Return the data files. A matched output that stays in place gains a file that says that it has a store."""
+        paths = set(self.old.directory.rglob("*")) - {self.old.directory / "output/_kittiwake/store"}
+        return {path: path.read_bytes() for path in paths if path.is_file()}
 
     def check_start(self, fresh=False):
-        with closing(Postgres(self.new)) as postgres:
-            postgres.create()
-            check_imported(postgres, self.new, fresh=fresh)
+        with open_store(self.new) as store:
+            check_imported(store, self.new, fresh=fresh)
 
     def is_complete(self):
         slots = slots_in(self.old.directory)
@@ -72,6 +72,14 @@ def test_an_import_copies_every_slot_once(move, monkeypatch):
     assert move.is_complete()
     printed = kittiwake("store", "dead-letters", "--config", str(move.file), "--slot", "2").stdout_bytes
     assert printed == (move.old.directory / "dead-letters-2.jsonl").read_bytes()
+
+
+@pytest.mark.parametrize("detached", ["", "ray: {address: '127.0.0.1:1'}\nlanes: {insecure: true}\n"])
+def test_up_does_not_start_empty_beside_sqlite_data(move, detached):
+    move.file.write_text(move.file.read_text() + detached + "web: {enabled: false}\n")
+    result = kittiwake("up", "--config", str(move.fill().file))
+    assert (result.exit_code, "the store is empty" in result.output) == (1, True), result.output
+    assert move.run().exit_code == 0, "the refused start has left the store empty"
 
 
 def test_an_interrupted_import_blocks_the_start_and_can_be_repeated(move, monkeypatch):
@@ -128,7 +136,11 @@ def test_an_import_needs_a_store_and_data(move):
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_data_of_each_release_is_imported(move, tmp_path, release, archive):
     subprocess.run(["tar", "-xf", RELEASED / release / "data" / f"{archive}.tar.gz"], cwd=tmp_path, check=True)
+    move.file.write_text(move.file.read_text() + "output: {path: output}\n")
     result = move.run()
     assert result.exit_code == 0, result.output
+    assert "the coordinator's state" in result.output
+    assert "rows of matched output" in result.output
+    assert (" users" in result.output) == move.old.users_file.exists()
     assert move.is_complete()
     assert saved(move.new, 1).sessions
