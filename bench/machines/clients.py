@@ -8,7 +8,7 @@ import itertools
 import json
 import math
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
@@ -128,6 +128,14 @@ class Clients:
             await asyncio.sleep(0.01)
         return client
 
+    def _setter(self, event: asyncio.Event) -> Callable[..., None]:
+        """Return a callback with which paho's thread can set the event."""
+
+        def set_event(*_: object) -> None:
+            self._loop.call_soon_threadsafe(event.set)
+
+        return set_event
+
     async def _subscribe_mqtt(self, name: str) -> None:
         def receive(_client: object, _data: object, message: paho.MQTTMessage) -> None:
             reading = json.loads(message.payload)
@@ -136,7 +144,7 @@ class Clients:
         client = await self._connect_mqtt(name)
         subscribed = asyncio.Event()
         client.on_message = receive
-        client.on_subscribe = lambda *_: self._loop.call_soon_threadsafe(subscribed.set)
+        client.on_subscribe = self._setter(subscribed)
         client.subscribe("readings/#", qos=1)
         await subscribed.wait()
 
@@ -144,7 +152,7 @@ class Clients:
         sent = self.ledger.sent[name]
         client = await self._connect_mqtt(name)
         acknowledged = asyncio.Event()
-        client.on_publish = lambda *_: self._loop.call_soon_threadsafe(acknowledged.set)
+        client.on_publish = self._setter(acknowledged)
         if qos == 1:
             client.on_disconnect = lambda *_: sent.resent.add(sent.acknowledged)
         while self._is_publishing:
