@@ -56,7 +56,7 @@ class Balancing:
             peer = self._placement.misplaced()
             if peer is not None:
                 with contextlib.suppress(TargetError):  # a slice has just become unreachable
-                    self._move = self._scaling.scale({"replace": [list(peer)]})["operation"]
+                    self._move = self._scaling.relocate(peer)
 
     def _is_calm(self) -> bool:
         """Return whether nothing else is changing, and no slice is on a machine that is quiet or being drained."""

@@ -56,8 +56,12 @@ class ScaleRequests:
         shared = self._shared
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
         self._check_ports(wanted.slots[CONNECTION_POINT])
-        strategy = shared.settings.strategy
-        self._begin(wanted, "waves" if strategy == "stop_swap" else strategy, names_matchers=True)
+        self._begin(wanted, self._waves.relocation_strategy(), names_matchers=True)
+
+    def relocate(self, peer: Peer) -> int:
+        """Start an operation that replaces a slice to move it to another machine, and return the operation's number."""
+        number: int = self.scale({"replace": [list(peer)], "strategy": self._waves.relocation_strategy()})["operation"]
+        return number
 
     def _begin(self, wanted: Target, strategy: str, *, names_matchers: bool) -> dict[str, Any]:
         shared = self._shared

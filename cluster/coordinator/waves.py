@@ -60,6 +60,15 @@ class Waves:
         by_bytes = KEY_GROUPS if not held else self._shared.settings.wave_bytes * KEY_GROUPS // held
         return max(min(KEY_GROUPS if only_fills else self._groups, by_bytes), 1)
 
+    def relocation_strategy(self) -> str:
+        """Return the strategy for moving slices to another machine, which must not stop the traffic.
+
+        A small set of subscriptions (128 KiB by default) moves at once, because tiny waves would only prolong the move.
+        """
+        settings = self._shared.settings
+        is_small = self.subscription_bytes() * KEY_GROUPS <= settings.wave_bytes * settings.wave_groups
+        return "all_at_once" if is_small or settings.strategy == "all_at_once" else "waves"
+
     def subscription_bytes(self) -> int:
         """Return the total size of all subscriptions, not counting replicas, from the matchers' latest heartbeats."""
         view = self._shared.in_force
