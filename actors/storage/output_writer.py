@@ -47,7 +47,7 @@ from cluster.messages import (
     Stored,
 )
 from cluster.output.errors import ObjectStorageError, OutputError
-from cluster.output.manifest import Claim
+from cluster.output.manifest import STORE_MARKER, Claim
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
 from cluster.output.slot_writer import is_disk_full
@@ -61,6 +61,8 @@ It applies while no write-ahead file is being converted to Parquet.
 """
 FULL_S = 1.0
 """Delay before retrying to convert a write-ahead file to Parquet (sealing), after an error that may pass."""
+WAITING_FILE_BYTES = 1 << 20
+"""While object storage is unavailable, smaller write-ahead files are not rotated by age, to limit their number."""
 MARKS_POLL_S = 0.01
 """The interval at which a recovering exit point checks whether the others have committed their rows to the store."""
 
@@ -283,6 +285,7 @@ class OutputWriter:
             except OSError as error:
                 if self._has_store and isinstance(error, ObjectStorageError):
                     self._set_unreachable(error)
+                    self._writer.mark_closed()
                     if asked:  # the rows are safe in the store, and another exit point will adopt them
                         self._writer.sync()
                         self._confirm_sealed()
@@ -302,12 +305,15 @@ class OutputWriter:
 
     def _seal_step(self, asked: bool, stopping: bool) -> None:
         now_s = time.monotonic()
-        # While earlier files are waiting, rotating by age would only add small files.
-        old = now_s - self._rotated_s >= self._config.segment_age_s and not self._is_unreachable
-        due = asked or stopping or old or self._writer.open_bytes >= self._config.segment_bytes
+        size = self._writer.open_bytes
+        old = now_s - self._rotated_s >= self._config.segment_age_s
+        old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
+        due = asked or stopping or old or size >= self._config.segment_bytes
         full = self._rotate() if due else None
         if due and full is None:
             self._rotated_s = now_s
+        if self._is_unreachable:
+            self._storage.disk.size(STORE_MARKER)  # fails before any time is spent on encoding a segment
         # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
         sealed = self._writer.seal_all(self._yield_and_rotate)
         if full is not None:

@@ -40,6 +40,8 @@ from cluster.output.write_ahead import (
     encode_record,
     file_name,
     file_named,
+    marked_files,
+    marker_of,
     marks_in,
     read_records,
     read_wal,
@@ -74,6 +76,10 @@ class _Closed:
     size: int
     ended: list[int] = field(default_factory=list)
     """The clients whose ids no later write-ahead file needs."""
+    is_recovered: bool = False
+    """Whether an earlier writer wrote the file."""
+    is_marked: bool = False
+    """Whether the file's publisher watermarks are already saved."""
 
 
 class SlotWriter:
@@ -104,7 +110,7 @@ class SlotWriter:
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
         self._number = 0
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
-        old = read_wal(local, slot, self.log.manifest.next)
+        old = read_wal(local, slot, self.log.manifest.next, skip_marked=True)
         for found in old:
             file = local.append(found.path)
             file.sync()  # recovered rows must be as durable as acknowledged ones
@@ -117,7 +123,11 @@ class SlotWriter:
                 self._inherited.update(record.names)
         self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are kept for one more file
         self._marks = marks_in([], read_records(local, slot, "marks"))
-        self._closed: deque[_Closed] = deque(_Closed(one.path, None, one.next, local.size(one.path)) for one in old)
+        marked = marked_files(self._folder, local.names(self._folder))
+        self._closed = deque(
+            _Closed(one, None, 0, local.size(one), is_recovered=True, is_marked=True) for one in marked
+        )
+        self._closed += (_Closed(one.path, None, one.next, local.size(one.path), is_recovered=True) for one in old)
         self._taken = {file.path: file for file in old}
         self._appended = 0
         self._file, self._path = self._create_wal()
@@ -284,6 +294,20 @@ class SlotWriter:
             sealed += 1
         return sealed
 
+    def mark_closed(self) -> None:
+        """Save the publisher watermarks of the closed write-ahead files, so that a recovery need not read those files.
+
+        Call this while the files cannot be converted to Parquet. It requires a store, where files are never torn.
+        """
+        for closed in list(self._closed):
+            if not closed.is_marked:
+                self._save_marks(
+                    self._taken.pop(closed.path, None) or read_wal_file(self._local, self.slot, closed.path)
+                )
+                self._local.create(marker_of(closed.path)).close()
+                closed.is_marked = True
+        self._local.sync_folder(self._folder)
+
     def _seal(self, closed: _Closed, yield_gil: Callable[[], None]) -> None:
         found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
         stop = max(closed.next, found.next)
@@ -304,21 +328,25 @@ class SlotWriter:
                     self.sealed_segments += 1
                     self.sealed_bytes += segment.bytes
             self.log.publish()
-        self._save_marks(found)
+        if not closed.is_marked:
+            self._save_marks(found)
         if found.damaged:
             kept = f"{self._folder}/damaged-{closed.path.rpartition('/')[2]}"
             self._local.rename(closed.path, kept)
         else:
             self._local.remove(closed.path)
+        if closed.is_marked:
+            self._local.remove(marker_of(closed.path))
         # Make this deletion durable first: if the file reappeared, later files would be needed to spot its stale rows.
         self._local.sync_folder(self._folder)
         self._taken.pop(closed.path, None)
         with self._mutex:
             for client in closed.ended:
                 self._names.pop(client, None)
-            if not self._taken:
+            has_recovered = len(self._closed) > 1 and self._closed[1].is_recovered
+            if not has_recovered:
                 self._inherited = {}
-        if not self._taken:
+        if not has_recovered:
             for path in self._obsolete:
                 self._local.remove(path)
             self._obsolete = []

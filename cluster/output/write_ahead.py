@@ -3,6 +3,7 @@
     _kittiwake/slot-00003/wal-TERM-NUMBER       a FileHead, then Rows records
     _kittiwake/slot-00003/names-TERM-NUMBER     Names records: the client id of each client number
     _kittiwake/slot-00003/marks-TERM-NUMBER     Marks records: publisher watermarks of rows that are already sealed
+    _kittiwake/slot-00003/marked-wal-...        empty, only in a store: that file's watermarks are saved, too
 
 A record is `MAGIC length crc body`, with little-endian uint32 fields, a msgpack body, and a CRC-32 of length and body.
 Each Rows record stores how much of its file had been synced. An invalid record before that position is corruption. An
@@ -32,6 +33,7 @@ from cluster.output.manifest import read_newest, slot_folder, slots_in
 MAGIC = b"\xabKW\x01"
 _HEAD = struct.Struct("<4sII")
 _NAME = re.compile(r"(wal|names|marks)-(\d{10})-(\d{10})")
+_MARKED = "marked-"
 
 MARKS_REMEMBERED = 1_000_000
 """Maximum number of recent publishers whose last sequence number an exit point's log keeps (200 bytes each)."""
@@ -179,18 +181,31 @@ class WalFile:
     """Number of bytes discarded at the end of the file."""
 
 
-def read_wal(disk: ReadableDisk, slot: int, sealed: int) -> list[WalFile]:
+def marker_of(path: str) -> str:
+    """Return the path of the empty file which records that a write-ahead file's watermarks are saved."""
+    folder, _, name = path.rpartition("/")
+    return f"{folder}/{_MARKED}{name}"
+
+
+def marked_files(folder: str, names: list[str]) -> list[str]:
+    """Return the paths of the write-ahead files whose watermarks are saved, given the names in their folder."""
+    present = set(names)
+    return [f"{folder}/{name}" for name in names if _MARKED + name in present]
+
+
+def read_wal(disk: ReadableDisk, slot: int, sealed: int, *, skip_marked: bool = False) -> list[WalFile]:
     """Recover an exit point's write-ahead files in offset order, skipping files that are deleted meanwhile.
 
-    `sealed` is the first offset that is not yet in a segment.
+    `sealed` is the first offset that is not yet in a segment. `skip_marked` omits the files whose watermarks are saved.
     """
     folder = slot_folder(slot)
     files: list[WalFile] = []
-    for name in disk.names(folder):
-        parts = file_named(name)
-        if parts is None or parts[0] != "wal":
+    names = disk.names(folder)
+    skipped = set(marked_files(folder, names) if skip_marked else ())
+    for name in names:
+        parts, path = file_named(name), f"{folder}/{name}"
+        if parts is None or parts[0] != "wal" or path in skipped:
             continue
-        path = f"{folder}/{name}"
         try:
             files.append(read_wal_file(disk, slot, path))
         except FileNotFoundError:
@@ -291,6 +306,6 @@ def read_marks(disk: ReadableDisk, segments: ReadableDisk | None = None) -> Writ
     marks = WrittenMarks()
     for slot in slots_in(disk):
         # Read the write-ahead files before the marks, because a file's marks are saved before it is deleted.
-        files = read_wal(disk, slot, read_newest(segments or disk, slot).next)
+        files = read_wal(disk, slot, read_newest(segments or disk, slot).next, skip_marked=True)
         marks.merge(marks_in(files, read_records(disk, slot, "marks")))
     return marks

@@ -3,6 +3,9 @@
 import asyncio
 import contextlib
 import functools
+import os
+import signal
+import uuid
 
 import pytest
 
@@ -11,6 +14,8 @@ from cluster.client import connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings, StoreSettings
 from cluster.errors import OverloadedError
 from cluster.messages import EXIT_POINT, Peer
+from cluster.output import s3 as s3_module
+from cluster.output.disk import open_disk
 from cluster.output.reader import log_on
 from cluster.output.verify import verify
 from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
@@ -25,7 +30,7 @@ async def running(url, directory, exit_points, **output):
         layers=Layers(exit_points=exit_points),
         timing=PATIENT,
         store=StoreSettings(url),
-        output=OutputSettings(path="s3://city/matched", all=True, segment_age_s=0.05, **output),
+        output=OutputSettings(**{"path": "s3://city/matched", "all": True, "segment_age_s": 0.05} | output),
     )
     cluster = Sockets(config, directory)
     await cluster.start()
@@ -66,7 +71,7 @@ async def test_acknowledgements_wait_for_the_store_and_deliveries_do_not(proxy, 
 
 
 @in_loop
-async def test_a_cluster_recovers_and_shrinks_while_object_storage_is_down(store_url, bucket, tmp_path, monkeypatch):
+async def test_a_cluster_recovers_and_shrinks_while_object_storage_is_down(store_url, bucket, tmp_path):
     async with running(store_url, tmp_path, 2) as cluster:
         bucket.is_down = True
         for number in range(12):
@@ -103,3 +108,26 @@ async def test_rows_beyond_the_backlog_limit_are_counted_and_refused(store_url, 
         await until(lambda: not gauges(cluster)["output_storage_unavailable"])
         await client.publish({"n": 4}, ack="stored")
     assert numbers_in(bucket) == [1, 4]
+
+
+@pytest.mark.slow
+@in_loop
+async def test_a_server_that_stops_answering_pauses_nobody(store_url, s3, tmp_path, monkeypatch):
+    """The suspended server executes the requests that timed out after it resumes."""
+    monkeypatch.setattr(s3_module, "SILENCE_S", 1.0)
+    uri = f"s3://{s3.bucket}/{uuid.uuid4().hex}?endpoint_override={s3.endpoint}"
+    async with running(store_url, tmp_path, 1, path=uri) as cluster, connect(cluster.doors[0]) as client:
+        await client.publish({"n": 0})
+        await until(lambda: gauges(cluster)["output_rows"])
+        os.kill(s3.pid, signal.SIGSTOP)
+        try:
+            sent = 1
+            while not gauges(cluster)["output_storage_unavailable"]:
+                await client.publish({"n": sent})
+                sent += 1
+                await asyncio.sleep(0.02)
+        finally:
+            os.kill(s3.pid, signal.SIGCONT)
+        await until(lambda: gauges(cluster)["output_rows"] == sent)
+    assert numbers_in(open_disk(uri)) == list(range(sent))
+    assert not verify(open_disk(uri)).problems

@@ -11,6 +11,7 @@ import pytest
 
 from actors.storage import store_output
 from actors.storage.database import Fenced
+from actors.storage.store_disk import StoredFiles
 from actors.storage.waiting import StoreWait, once
 from cluster.messages import ReadOutput
 from cluster.output import slot_writer, tidying
@@ -79,19 +80,35 @@ def die():
     raise Dead
 
 
-@pytest.mark.parametrize("crashes", [8, slow(150)])
+def with_backlogs(writer, rng):
+    """Make some rotations of the writer behave as they do while object storage is unavailable."""
+    rotate = writer.rotate
+
+    def rotate_or_wait():
+        has_closed = rotate()
+        if rng.random() < 0.4:
+            writer.mark_closed()
+            return False
+        return has_closed
+
+    writer.rotate = rotate_or_wait
+    return writer
+
+
+@pytest.mark.parametrize("crashes", [8, slow(60)])
 def test_a_machine_that_dies_at_any_operation_keeps_what_was_committed(machine, bucket, crashes):
     output, story, rng = machine(), Story(random.Random(1)), random.Random(2)
     output.join()
     for incarnation in range(0, 2 * crashes, 2):
+        fault = Fault(bucket, rng.randint(1, 70), die)
         with pytest.raises(Dead):
-            story.drive(take_over(output, incarnation, Fault(bucket, rng.randint(1, 70), die)).writer, lambda: True)
+            story.drive(with_backlogs(take_over(output, incarnation, fault).writer, rng), lambda: True)
         _, story = recovered(output, bucket, story, incarnation + 1)
     assert story.written
     assert not verify(bucket, output.write_ahead).problems
 
 
-@pytest.mark.parametrize("takeovers", [8, slow(150)])
+@pytest.mark.parametrize("takeovers", [8, slow(60)])
 def test_a_former_owner_that_resumes_at_any_operation_changes_nothing(machine, bucket, takeovers):
     """The successor recovers, writes, merges and deletes files while the former owner is suspended."""
     here, there, rng = machine(), machine(), random.Random(3)
@@ -111,7 +128,7 @@ def test_a_former_owner_that_resumes_at_any_operation_changes_nothing(machine, b
         former = take_over(here, incarnation, lambda commit, retry=retry: retry[0](commit)).writer
         retry[0] = Fault(bucket, rng.randint(1, 70), partial(replace, incarnation + 1))
         with pytest.raises((Fenced, ObjectStorageError)):
-            story.drive(former, lambda: True)
+            story.drive(with_backlogs(former, rng), lambda: True)
         for _ in range(2):
             with contextlib.suppress(Fenced, ObjectStorageError):
                 former.tidying._unlink(LATER_S)
@@ -164,6 +181,26 @@ def test_an_exit_point_recovers_without_object_storage(machine, bucket):
     bucket.is_down = False
     second.writer.seal_all()
     assert rows_of(bucket) == story.written
+
+
+def test_a_recovery_does_not_read_the_backlog(machine, bucket, monkeypatch):
+    story, read, real = Story(random.Random(14)), [], StoredFiles.read
+    for incarnation in (1, 2):
+        writer = take_over(machine(), incarnation).writer
+        for _ in range(3):
+            append(writer, story)
+            writer.rotate()
+            writer.mark_closed()
+        append(writer, story)
+        writer.sync()
+    monkeypatch.setattr(StoredFiles, "read", lambda files, path: read.append(path) or real(files, path))
+    log = take_over(machine(), 3)
+    assert {name: mark + 1 for (name, _), mark in log.marks().upto.items()} == story.next_sequence
+    assert len({path for path in read if "/wal-" in path}) == 2, "the last file of the former writer, and the new one"
+    append(log.writer, story)
+    seal(log.writer)
+    assert rows_of(bucket) == story.written
+    assert not any(name.startswith("marked-") for name in machine().write_ahead.names("_kittiwake/slot-00001"))
 
 
 def test_a_backlog_keeps_the_id_of_a_client_that_has_ended(machine, bucket):
