@@ -165,7 +165,7 @@ def _is_whole(status: dict[str, Any], node_count: int) -> bool:
     machines = [row for row in status["machines"] if row["state"] == "up" and row["cpus"]]
     ready = [row for row in machines if row["spares"] >= row["spares_wanted"]]
     hosts = {row.get("host") for row in status["members"] if row["layer"] == "connection_point"}
-    is_calm = status["state"] == "serving" and status["operation"] is None
+    is_calm = status["state"] == "serving" and (status["operation"] or {}).get("state") != "running"
     return is_calm and len(ready) == len(hosts) == node_count and "standby_pid" in status["coordinator"]
 
 
