@@ -6,7 +6,13 @@ store          the coordinator's state and its history of operations
 postgres_coordinator  the same state in PostgreSQL
 lease          records which coordinator is active, and its address
 store_calls    runs the coordinator's calls to the store off its event loop
-session_store  a connection point's durable sessions, valid publications and dead letters
+session_stores selects the store of a connection point's durable sessions, valid publications and dead letters
+session_store  that store in SQLite
+postgres_sessions  that store in PostgreSQL
+session_tables the tables and rows that both stores have
+session_writer commits write batches to either store, on a thread
+session_import copies the sessions from SQLite to PostgreSQL
+store_import   imports a whole data directory, and keeps a cluster from starting without that data
 output_writer  an exit point's matched output
 output_storage selects where the matched output's write-ahead files are stored
 store_output   the matched output with a store: takeover, recovery and abandoned slots

@@ -4,7 +4,7 @@
 
 1. Raise the format's number, and keep the reader able to open all lower numbers.
 2. Raise the coordinator's number too. `coordinator.db` is opened first, so an older version refuses the data directory
-   before it changes any file.
+   before it changes any file. Raise the number in `postgres.py` as well, which does the same for a store.
 3. Run `python -m tests.formats.schemas` to record the new numbers. It never overwrites a file; if no release has
    written the current number yet, keep the number and delete its file first.
 
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from msgspec import inspect
 
-from actors.storage import session_store, store
+from actors.storage import lease, postgres, postgres_coordinator, postgres_sessions, session_store, store, store_disk
 from actors.web.history import index
 from autoscaler.controller import Memory
 from autoscaler.inputs import recording
@@ -123,7 +123,13 @@ def formats():
     ]
     coordinator += describe_types(state=StoredState, operation=Operation, users=UsersDocument, autoscaler=Memory)
     coordinator += [f"{other.name}: format {other.number}" for other in others]
-    return [Format("coordinator", store.FORMAT, coordinator), *others]
+    scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
+    tables = [" ".join(statement.split()) for script in scripts for statement in script.split(";") if statement.strip()]
+    return [
+        Format("coordinator", store.FORMAT, coordinator),
+        *others,
+        Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),
+    ]
 
 
 if __name__ == "__main__":
