@@ -92,8 +92,12 @@ class Drains:
         others = [machine for machine in self._machines.eligible() if machine.id not in nodes]
         if not others:
             raise TargetError(f"{name} is the last machine in service; add a machine first, or use `kittiwake stop`")
-        if not self._has_store and any(machine.node.is_local for machine in chosen):
-            raise TargetError(f"the coordinator runs on {name}, and can move to another machine only with store.url")
+        if any(machine.node.is_local for machine in chosen):
+            runs = f"the coordinator runs on {name}"
+            if not self._has_store:
+                raise TargetError(f"{runs}, and can move to another machine only with store.url")
+            if all(machine.node.is_head for machine in others):
+                raise TargetError(f"{runs}, and does not move to Ray's head; add a machine first")
         if lack := self._lack(self._to_replace({*nodes, *shared.stored.draining}), others):
             raise TargetError(f"{name} cannot be drained: {lack}; add a machine or scale in first")
 

@@ -74,7 +74,8 @@ class Site(LocalCluster):
     def nodes(self):
         def node(name, cpus):
             answered = None if name in self.dead else True
-            return Node(name, f"ip-{name}", 1, cpus, cpus - len(self.on(name)), name == self.local, 0, answered)
+            free = cpus - len(self.on(name))
+            return Node(name, f"ip-{name}", 1, cpus, free, name == self.local, 0, answered, is_head=name == "head")
 
         return Nodes([node(*one) for one in self.capacity.items()])
 
@@ -237,6 +238,7 @@ async def test_a_drained_machine_takes_slices_that_fit_nowhere_else_and_is_drain
         ({}, "10.1.1.1", "no machine has the address or Ray node id '10.1.1.1'; the machines are ip-a, ip-b, ip-c"),
         ({"names": "a"}, "ip-a", "ip-a is the last machine in service"),
         ({"capacity": 5}, "ip-b", "4 slices must move, and the other machines have capacity for 3"),
+        ({"names": ["a", "head"]}, "ip-a", "does not move to Ray's head"),
         ({"store": False}, "ip-a", "can move to another machine only with store.url"),
     ],
 )
