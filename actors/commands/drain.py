@@ -8,7 +8,8 @@ from typing import Any
 import click
 
 from actors.commands.failures import Interrupted
-from actors.commands.options import cluster_option, json_option, plural
+from actors.commands.operations import describe_drain
+from actors.commands.options import cluster_option, json_option
 from actors.commands.scale import ask
 
 
@@ -49,7 +50,7 @@ def drain(
     """
 
     def report(machine: dict[str, Any]) -> None:
-        click.echo(f"kittiwake: {describe(machine)}", err=True)
+        click.echo(f"kittiwake: {describe_drain(machine)}", err=True)
 
     if undo:
         machines = ask(config_path, lambda admin: admin.undrain(node))
@@ -61,19 +62,5 @@ def drain(
         except Interrupted:
             click.echo(f"kittiwake: the drain continues; `kittiwake drain {node} --undo` ends it", err=True)
             raise
-    click.echo(json.dumps(machines, indent=2) if as_json else "\n".join(map(describe, machines)))
+    click.echo(json.dumps(machines, indent=2) if as_json else "\n".join(map(describe_drain, machines)))
     ctx.exit(1 if not undo and any(machine["state"] == "in service" for machine in machines) else 0)
-
-
-def describe(machine: dict[str, Any]) -> str:
-    """Format the progress of a machine's drain as one line."""
-    name = machine["name"]
-    match machine["state"]:
-        case "drained":
-            return f"{name} is drained and can be switched off"
-        case "gone":
-            return f"{name} has left the Ray cluster, and its slices run elsewhere"
-        case "in service":
-            return f"{name} is back in service"
-    left = f"{plural(len(machine['slices']), 'slice')} and {plural(machine['clients'], 'client')} left"
-    return f"draining {name}: {left}; waiting for {machine['waiting_for']}"

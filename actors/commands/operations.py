@@ -1,4 +1,4 @@
-"""Formats scaling operations, their history and their plans as text."""
+"""Formats scaling operations, their history, their plans and the progress of drains as text."""
 
 from __future__ import annotations
 
@@ -122,3 +122,17 @@ def describe_plan(plan: Document) -> str:
     lines += [f"  matcher {move}: {count}" for move, count in plan["moves"].items()]
     lines.append(f"strategy: {plan['strategy']}, about {plural(plan['view_changes_about'], 'view change')}")
     return "\n".join(lines)
+
+
+def describe_drain(machine: Document) -> str:
+    """Format the progress of a machine's drain as one line."""
+    name = machine["name"]
+    match machine["state"]:
+        case "drained":
+            return f"{name} is drained and can be switched off"
+        case "gone":
+            return f"{name} has left the Ray cluster, and its slices run elsewhere"
+        case "in service":
+            return f"{name} is back in service"
+    left = f"{plural(len(machine['slices']), 'slice')} and {plural(machine['clients'], 'client')} left"
+    return f"draining {name}: {left}; waiting for {machine['waiting_for']}"

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from actors.commands.choosing import chosen_config
-from actors.commands.operations import describe_operation, duration, grid_words, has_copies, table
+from actors.commands.operations import describe_drain, describe_operation, duration, grid_words, has_copies, table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.commands.top import snapshot
@@ -100,11 +100,14 @@ def machine_lines(document: Mapping[str, Any]) -> list[str]:
     """Return a table of the machines and their processes, between empty lines."""
     standby = document.get("coordinator", {}).get("standby_host")
     rows: list[tuple[str, ...]] = [("MACHINE", "STATE", "SPARES", "PROCESSES")]
+    drains = {one["node"]: one for one in document.get("drains", [])}
     for one in document.get("machines", []):
+        state = drains[one["node"]]["state"] if one["state"] == "draining" and drains else one["state"]
         coordinators = ["coordinator"] * one["coordinator"] + ["standby coordinator"] * (one["address"] == standby)
         processes = ", ".join([*coordinators, *one["slices"]]).replace("_", " ")
-        rows.append((one["address"], one["state"], f"{one['spares']} of {one['spares_wanted']}", processes or "-"))
-    return ["", table(rows), ""] if len(rows) > 1 else []
+        rows.append((one["address"], state, f"{one['spares']} of {one['spares_wanted']}", processes or "-"))
+    progress = [describe_drain(one) for one in drains.values() if one["state"] == "draining"]
+    return ["", table(rows), *progress, ""] if len(rows) > 1 else []
 
 
 def loss_lines(config: Config, document: Mapping[str, Any]) -> list[str]:

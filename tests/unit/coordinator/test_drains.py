@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 from collections import Counter
 
 import pytest
@@ -12,6 +13,7 @@ import actors.commands.drain
 import cluster.admin
 import cluster.testing.assembly
 from actors.cli import main
+from actors.commands.status import machine_lines
 from actors.supervision import draining
 from actors.supervision.growing import Growth
 from autoscaler.decision import Decision
@@ -20,7 +22,7 @@ from autoscaler.nodes import Demand
 from cluster.config import Config, Layers, RaySettings, StoreSettings, Transitions
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import KittiwakeError
-from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Spawn, Tick
+from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Send, Spawn, Tick, Witnesses
 from cluster.testing import LocalCluster
 from tests.selection import slow
 from tests.unit.autoscaling import policy, seen
@@ -61,7 +63,8 @@ class Site(LocalCluster):
     def noted(self, instructions):
         self.placed |= {one.incarnation: one.node for one in instructions if isinstance(one, Spawn)}
         self.writes += sum(isinstance(one, Persist) for one in instructions)
-        return instructions
+        # Only the shell's fence reads Witnesses, and the in-process cluster has no shells.
+        return [one for one in instructions if not (isinstance(one, Send) and isinstance(one.message, Witnesses))]
 
     @property
     def coordinator(self):
@@ -194,6 +197,7 @@ async def test_a_drain_moves_slices_sessions_and_the_coordinator(monkeypatch, na
         await site.admin.scale(access_points=3)
         assert site.on(name) == []
         assert (await site.admin.status())["drains"] == await site.admin.drain(name) == [machine]
+        assert re.search(f"ip-{name} +drained", machine_lines(site.status())[1])
         assert (await site.admin.undrain(name))[0]["state"] == "in service"
         await site.until(lambda: site.on(name))
 
@@ -227,6 +231,7 @@ async def test_a_drained_machine_takes_slices_that_fit_nowhere_else_and_is_drain
         await site.settled()
         (machine,) = await site.admin.drain("b", wait=False)
         assert "11 slices must move, and the other machines have capacity for 0" in machine["waiting_for"]
+        assert machine_lines(site.status())[2].startswith("draining ip-b: 11 slices and ")
         site.capacity["c"] = 20
         await site.admin.drain("b")
         assert (len(site.on("c")), site.local) == (11, "c")
