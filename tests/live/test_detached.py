@@ -11,9 +11,10 @@ import urllib.request
 
 import pytest
 
-from tests.live.processes import lives, wait_for
+from actors.startup.local_ray import without_dashboard
+from tests.live.processes import lives, parent, wait_for
 from tests.live.test_nodes import pytestmark as node_marks
-from tests.live.test_nodes import raylets  # noqa: F401 (a fixture)
+from tests.live.test_nodes import raylet_of, raylets  # noqa: F401 (a fixture)
 
 pytestmark = [*node_marks, pytest.mark.slow]
 
@@ -54,7 +55,7 @@ def pids(status):
     return [status["coordinator"]["pid"], *(row["pid"] for row in status["members"])]
 
 
-def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path):  # noqa: F811
+def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request):  # noqa: F811
     settings = {
         "name": "city",
         "data_directory": "data",
@@ -102,5 +103,23 @@ def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path):  # noqa: 
 
     other.run("up", "--detach")
     assert sum(row["layer"] == "matcher" for row in one.status()["members"]) == 2
+
+    # All machines are lost, and a new Ray cluster replaces them.
+    running = pids(one.status())
+    raylets.shutdown()
+    wait_for(lambda: not any(map(lives, running)), "the processes outlived their nodes")
+    with without_dashboard():
+        raylets = type(raylets)(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
+    request.addfinalizer(raylets.shutdown)
+    nodes = [raylets.add_node(num_cpus=1) for _ in range(2)]
+    settings["ray"]["address"] = raylets.address
+    fourth = Machine(tmp_path / "fourth", settings)
+    assert "restarting the cluster" in fourth.run("up", "--detach")[1]
     one.run("pub", '{"no2": 2}', **login)
-    one.run("stop")
+
+    status = one.status()
+    running = pids(status)
+    victim = next(node for node in nodes if raylet_of(node) == parent(status["coordinator"]["pid"]))
+    raylets.remove_node(victim, allow_graceful=False)
+    assert "remaining processes" not in fourth.run("stop")[1]
+    wait_for(lambda: not any(map(lives, running)), "processes were left behind")
