@@ -23,7 +23,8 @@ from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lin
 from actors.monitoring.machine_loss import loss_risks
 from actors.startup.run_files import running
 from actors.startup.run_record import NotRunning
-from actors.storage.stored_users import users_reader
+from actors.storage.stored_users import local_users_warning, users_reader
+from actors.storage.users_file import stamp_of
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config
 from cluster.errors import KittiwakeError
@@ -188,7 +189,8 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
     check_page(config)
     async with launch(config, fresh=fresh, say=_report) as broker, web_child(config, _report) as page:
         signals.arm()
-        _ready(config, broker, begun_s, f"data in {_short(config.directory)}; Ctrl-C ends it")
+        place = _short(config.directory) if config.store.url is None else "the store"
+        _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
         addresses = [] if page is None else address_lines(config, page.url)
         risks = [] if config.ray.address is None else loss_lines(config, await broker.status())
@@ -256,7 +258,7 @@ async def _watch(config: Config, broker: Broker) -> None:
     incidents = Incidents()
     silence_s = SILENCE_S if config.ray.address is None else MOVING_S
     state = "the store" if config.store.url is not None else config.directory
-    heard_s = time.monotonic()
+    heard_s, users_stamp = time.monotonic(), stamp_of(config.users_file)
     while True:
         await asyncio.sleep(WATCH_S)
         try:
@@ -271,6 +273,8 @@ async def _watch(config: Config, broker: Broker) -> None:
                     f"the coordinator has not answered for {silence_s:g} s: {error}; "
                     f"`kittiwake up` resumes from {state}"
                 ) from error
+        if users_stamp != (users_stamp := stamp_of(config.users_file)):
+            lines += await asyncio.to_thread(local_users_warning, config)
         if not config.is_detached and not await broker.ray_answers():
             lines += incidents.once([RAY_IS_GONE.format(directory=state)])
         for line in lines:

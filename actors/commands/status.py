@@ -19,6 +19,7 @@ from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
 from actors.monitoring.machine_loss import loss_risks
 from actors.startup.addresses import client_addresses, member_addresses
+from actors.storage.stored_users import local_users_warning
 from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.folding.skips import REASONS
@@ -91,6 +92,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
             *waiting_lines(view.status),
             *retained_line(view.status),
+            *local_users_warning(config),
             *([f"the users are unchanged: {failed}"] if failed else []),
         ]
     )

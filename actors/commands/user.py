@@ -144,7 +144,7 @@ def add(
             raise CommandFailure(f"{wrong} {'A new file' if is_new else source} has {there}")
 
     check(before, path)
-    if not yes:
+    if not yes and (is_new or config.store.url is None):  # stored users are always in force
         _confirm(run(lambda _: open_connections(config)))
     stored, shown = (None, None) if certificate is not None or anonymous else _new_secret(asks, weak)
     added = User(

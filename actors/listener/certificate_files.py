@@ -109,23 +109,9 @@ def read_certificate(
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
     context.num_tickets = 0  # the SDK cannot resume TLS sessions, and tickets cost a fifth of the handshake time
     context.set_alpn_protocols([ALPN, *WEB])
-    try:
-        # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
-        context.load_cert_chain(files.certificate, files.key, password=lambda: "")
-        with open(files.certificate, encoding="ascii", errors="replace") as file:
-            ends_s = min(map(_end, certificates_in(file.read())))
-    except (OSError, ValueError) as error:  # SSLError is an OSError
-        pair = f"certificate {files.certificate}, key {files.key}"
-        raise ConfigError(
-            f"{setting}: {pair}: {_why(error, 'no certificate and its key in PEM form, not encrypted')}"
-        ) from error
+    ends_s = load_certificate(context, files.certificate, files.key, setting)
     if files.client_ca is not None:
-        try:
-            context.load_verify_locations(files.client_ca)
-        except OSError as error:
-            raise ConfigError(
-                f"{setting}: client_ca {files.client_ca}: {_why(error, 'no certificates in PEM form')}"
-            ) from error
+        load_authorities(context, files.client_ca, f"{setting}: client_ca")
         context.verify_mode = ssl.CERT_REQUIRED if options.requires_certificate else ssl.CERT_OPTIONAL
     if files.client_crl is not None:
         _load_revocations(context, files.client_crl, setting)
@@ -135,6 +121,31 @@ def read_certificate(
         except (ssl.SSLError, ValueError) as error:
             raise ConfigError(f"{setting}: the list {options.ciphers!r} selects no cipher") from error
     return context, ends_s
+
+
+def load_certificate(context: ssl.SSLContext, certificate: str, key: str, setting: str) -> float:
+    """Load a certificate and its key into a context, and return the result of `expiry_of`. Raises ConfigError."""
+    try:
+        # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
+        context.load_cert_chain(certificate, key, password=lambda: "")
+        return expiry_of(certificate)
+    except (OSError, ValueError) as error:  # SSLError is an OSError
+        reason = _why(error, "no certificate and its key in PEM form, not encrypted")
+        raise ConfigError(f"{setting}: certificate {certificate}, key {key}: {reason}") from error
+
+
+def load_authorities(context: ssl.SSLContext, path: str, setting: str) -> None:
+    """Make a context trust the CA certificates in a file. Raises ConfigError."""
+    try:
+        context.load_verify_locations(path)
+    except OSError as error:
+        raise ConfigError(f"{setting} {path}: {_why(error, 'no certificates in PEM form')}") from error
+
+
+def expiry_of(path: str) -> float:
+    """Return the earliest expiry time of the certificates in a file that OpenSSL has accepted, in Unix seconds."""
+    with open(path, encoding="ascii", errors="replace") as file:
+        return min(map(_end, certificates_in(file.read())))
 
 
 def _load_revocations(context: ssl.SSLContext, path: str, setting: str) -> None:

@@ -15,9 +15,11 @@ import errno
 import logging
 import socket
 import ssl
+import time
 from collections.abc import Callable
 
 from actors.listener.acceptor import Acceptor
+from actors.listener.certificate_files import load_authorities, load_certificate
 from cluster.config import LaneSettings, LaneTls
 from cluster.errors import ConfigError
 
@@ -143,14 +145,18 @@ def lane_context(files: LaneTls, *, server: bool) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    loading = f"ca {files.ca}"
-    try:
-        context.load_verify_locations(files.ca)
-        loading = f"certificate {files.certificate}, key {files.key}"
-        # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
-        context.load_cert_chain(files.certificate, files.key, password=lambda: "")
-    except ssl.SSLError as error:
-        raise ConfigError(f"lanes.tls: {loading}: expected matching, unencrypted PEM files") from error
-    except OSError as error:
-        raise ConfigError(f"lanes.tls: {loading}: {error.strerror}") from error
+    load_authorities(context, files.ca, "lanes.tls: ca")
+    load_certificate(context, files.certificate, files.key, "lanes.tls")
     return context
+
+
+def certificate_gauges(settings: LaneSettings) -> dict[str, int]:
+    """Return the time until this machine's lane certificate expires, in microseconds, or nothing if it has none."""
+    if settings.tls is None:
+        return {}
+    try:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        ends_s = load_certificate(context, settings.tls.certificate, settings.tls.key, "lanes.tls")
+    except ConfigError:
+        ends_s = time.time()  # new connections fail with unusable files, as they do with an expired certificate
+    return {"lanes_certificate_expires_seconds": round((ends_s - time.time()) * 1e6)}

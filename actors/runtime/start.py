@@ -21,6 +21,7 @@ from actors.monitoring.exporter import Exporter
 from actors.runtime.authenticating import Authenticator
 from actors.runtime.confirming import fence_in
 from actors.runtime.following import CoordinatorFollower
+from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
@@ -230,7 +231,7 @@ async def start_role(
                 )
                 mqtt_address = f"{_named_host(client_host, host)}:{client_port}"
         if config.metrics.enabled:
-            exporter = Exporter(config.metrics, lambda: _series(role, shell), host=host)
+            exporter = Exporter(config.metrics, lambda: _series(role, shell, config), host=host)
             shell.companions.append(exporter)
             metrics_address = exporter.address
         if serves_clients:
@@ -343,7 +344,8 @@ def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secr
     return output.marks()
 
 
-def _series(role: Role, shell: Shell) -> Iterator[Series]:
+def _series(role: Role, shell: Shell, config: Config) -> Iterator[Series]:
     measures = role.measures
     assert measures is not None, f"{role.peer} measures nothing"
-    return series_of(*role.peer, role.gauges() | shell.clients.gauges() | measures.totals(), measures.histograms())
+    gauges = role.gauges() | shell.clients.gauges() | measures.totals() | certificate_gauges(config.lanes)
+    return series_of(*role.peer, gauges, measures.histograms())

@@ -45,8 +45,8 @@ class RayFacts:
             on_head = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(head, soft=False)
             self._probes = {head: ray.remote(num_cpus=0, max_calls=1, scheduling_strategy=on_head)(probe).remote()}
         try:
-            return bool(ray.get(self._probes[head], timeout=2))
-        except ray.exceptions.GetTimeoutError:
+            return bool(self._probes[head].future().result(timeout=2))
+        except TimeoutError:
             return None
         except ray.exceptions.RayError:
             del self._probes[head]

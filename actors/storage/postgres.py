@@ -92,6 +92,9 @@ class Postgres:
         except psycopg.Error:
             # libpq's message quotes the URL, which may contain a password.
             raise StoreError("store.url is not a valid PostgreSQL URL") from None
+        if any("@" in str(given.get(key, "")) for key in ("host", "port", "dbname")):
+            # libpq has split the URL inside the password, and its messages would quote a part of the password.
+            raise StoreError("store.url: percent-encode any @ or / in the password, or use store.password_file")
         self._parameters: dict[str, Any] = _CONNECTION_DEFAULTS | {"application_name": "kittiwake"} | given
         self._password_file = config.store.password_file
         self._connection: psycopg.Connection[Any] | None = None

@@ -90,7 +90,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
     stored = change_users(store, adopt)
     if is_copied:
         say(f"{path} was copied to the store; from now on, edit it with `kittiwake user export` and `user apply`")
-    for line in unapplied_line(config, stored):
+    for line in _unapplied(config, stored):
         say(line)
     secret = config.directory / WEB_SECRET
     if secret.exists() and (content := secret.read_bytes().strip()):
@@ -98,7 +98,7 @@ def adopt_local_users(store: SharedStore, config: Config, say: Callable[[str], N
     return stored
 
 
-def unapplied_line(config: Config, stored: StoredUsers) -> list[str]:
+def _unapplied(config: Config, stored: StoredUsers) -> list[str]:
     """Return a warning if this machine has a users file that was never copied to the store."""
     path = config.users_file
     if not path.exists() or _hash(path) in stored.applied:
@@ -107,6 +107,16 @@ def unapplied_line(config: Config, stored: StoredUsers) -> list[str]:
         f"{path} is NOT in effect, because the users are in the store: delete the file, or replace the stored users "
         f"with `kittiwake user apply --force {path}`"
     ]
+
+
+def local_users_warning(config: Config) -> list[str]:
+    """Return a warning if the store lacks this machine's users file. Returns none if the store cannot be read."""
+    if config.store.url is None or not config.users_file.exists():
+        return []
+    try:
+        return _unapplied(config, decode_users(read_document(config, USERS)))
+    except (StoreError, OSError):
+        return []
 
 
 def check_stored_users(store: SharedStore, config: Config, say: Callable[[str], None]) -> None:

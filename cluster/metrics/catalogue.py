@@ -385,6 +385,11 @@ STATE = (
         CONNECTION_POINT,
         "Time until the client port's certificate expires, negative once it has expired. Absent without TLS.",
     ),
+    _gauge(
+        "lanes_certificate_expires_seconds",
+        _ALL,
+        "Time until the machine's certificate in `lanes.tls` expires, or 0 if it is unusable. Absent without TLS.",
+    ),
     _counter(
         "refused",
         CONNECTION_POINT,

@@ -192,6 +192,16 @@ groups:
             Clients cannot connect after the certificate expires. Replace the files named in client_port.tls on every
             machine that runs a connection point. The broker loads the new files within a minute, without disconnecting
             clients.
+      # One week leaves time to copy new files to every machine.
+      - alert: KittiwakeLanesCertificateExpires
+        expr: min by (cluster) (kittiwake_lanes_certificate_expires_seconds) < 7 * 86400
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the certificate for the connections between machines expires in {{ $value | humanizeDuration }}"
+          description: >-
+            Processes on different machines cannot reconnect after the certificate expires. Replace the files named in
+            lanes.tls on every machine. New connections use the new files without a restart.
       # The delay ignores errors during editing. A lasting error means that users who should be locked out still have
       # access.
       - alert: KittiwakeUsersUnreadable

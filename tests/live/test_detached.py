@@ -97,7 +97,7 @@ def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request): 
     watching = one.start("up")
     watching.stdout.readline()
     assert "remaining processes" not in third.run("stop")[1]
-    watching.communicate()
+    finished(watching)
     wait_for(lambda: not any(map(lives, running)), "processes were left behind")
     assert "no cluster 'city' runs" in other.start("status").communicate()[1]
 

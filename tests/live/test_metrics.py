@@ -32,7 +32,7 @@ pytestmark = [
 SERIES_MOST = 1000
 """The maximum number of series per metric family across the cluster."""
 NAMES = {metric.name: metric for metric in METRICS}
-TLS = {"kittiwake_certificate_expires_seconds"}
+TLS = {"kittiwake_certificate_expires_seconds", "kittiwake_lanes_certificate_expires_seconds"}
 """Metrics that exist only with TLS, which this cluster does not use."""
 
 Samples = dict[tuple[str, tuple[str, ...]], float]

@@ -39,8 +39,13 @@ pytestmark = [
 ]
 
 NAME = "watched"
-NOT_HERE = {"kittiwake_efficiency", "kittiwake_karp_flatt", "kittiwake_certificate_expires_seconds"}
-"""Metrics that may be absent, because the run is too short for the autoscaler's model and the client port has no TLS.
+NOT_HERE = {
+    "kittiwake_efficiency",
+    "kittiwake_karp_flatt",
+    "kittiwake_certificate_expires_seconds",
+    "kittiwake_lanes_certificate_expires_seconds",
+}
+"""Metrics that may be absent, because the run is too short for the autoscaler's model and the cluster has no TLS.
 If they are exported, their queries must return data.
 """
 

@@ -1,4 +1,4 @@
-"""Abandoning an admin request before its reply arrives causes no warning later."""
+"""The admin client: abandoned requests, and a coordinator that has moved."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ import pytest
 
 from actors.commands.admin_client import RunFile, admin_of
 from actors.runtime.transport import LaneProtocol
+from actors.storage.lease import CoordinatorAddress, run_id, write_alive_file
+from bench.common.servers import unused_port
+from cluster.config import ClientPort, Config, MqttSettings, RaySettings
 from cluster.errors import KittiwakeError
+from tests.unit.actors.runtime.test_shells import LOOPBACK, PATIENT, SECRET, Sockets
 from tests.unit.conversation import conversation
 
 
@@ -56,3 +60,21 @@ async def test_a_cluster_that_was_killed_is_told_from_one_that_is_slow() -> None
         await admin_of(RunFile("lab", os.getpid(), "127.0.0.1", port, "00" * 32, [])).status()
     with pytest.raises(KittiwakeError, match=r"cluster 'lab' does not run: process \d+, which ran it, has exited"):
         await admin_of(RunFile("lab", os.getpid(), "127.0.0.1", port, "00" * 32, [], started=1)).status()
+
+
+@conversation
+async def test_without_a_store_a_coordinator_that_has_moved_is_found_in_the_shared_directory(tmp_path):
+    config = Config(
+        data_directory=str(tmp_path), client_port=ClientPort(port=0), mqtt=MqttSettings(False), timing=PATIENT
+    )
+    cluster = Sockets(config, tmp_path)
+    await cluster.start()
+    try:
+        run = RunFile("lab", os.getpid(), LOOPBACK, unused_port(), SECRET.hex(), [])
+        admin = admin_of(run, config=Config(data_directory=str(tmp_path), ray=RaySettings(address="auto")))
+        with pytest.raises(KittiwakeError, match="does not answer"):
+            await admin.status()
+        write_alive_file(tmp_path, run_id(SECRET), "node", CoordinatorAddress(2, *cluster._address))
+        assert (await admin.status())["state"] == "serving"
+    finally:
+        await cluster.close()

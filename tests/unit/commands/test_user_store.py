@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from actors.storage import shared_store
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document, open_store, read_document
-from actors.storage.stored_users import change_users, import_users, users_reader
+from actors.storage.stored_users import change_users, import_users, local_users_warning, users_reader
 from actors.storage.users_file import write_users
 from actors.web.connecting import read_secret
 from actors.web.console.key import new_key, read_key
@@ -99,6 +99,7 @@ def test_a_local_file_is_copied_with_its_keys_once_and_later_edits_are_reported(
     assert other.users().tokens.keys == jwks
     assert str(path) not in one.run("user", "list").stderr
     write_users(path, text_with("carla"))
+    assert "is NOT in effect" in local_users_warning(one.config)[0]
     assert f"{path} is NOT in effect" in one.run("user", "list").stderr
     assert one.run("user", "apply", str(path)).exit_code == 1
     assert one.run("user", "apply", "--force", str(path)).exit_code == 0
@@ -146,5 +147,7 @@ def test_errors_about_the_store_say_what_to_check_and_never_show_the_password(po
     assert ("127.0.0.1" in closed, "PostgreSQL is running" in closed) == (True, True)
     assert "must exist on every machine" in error_of(url, password_file=str(tmp_path / "none"))
     assert "not a valid PostgreSQL URL" in error_of("postgresql://kittiwake:hunter2@[/x")
+    for password in ("a@hunter2", "a/hunter2"):
+        assert "percent-encode" in error_of(f"postgresql://kittiwake:{password}@127.0.0.1:{unused_port()}/x")
     monkeypatch.setitem(sys.modules, "actors.storage.postgres", None)
     assert "pip install 'kittiwake[postgres]'" in error_of(url)

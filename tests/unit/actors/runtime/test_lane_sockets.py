@@ -16,7 +16,7 @@ import uvloop
 from click.testing import CliRunner
 
 from actors.commands.tls import tls
-from actors.runtime.lane_sockets import LaneSockets
+from actors.runtime.lane_sockets import LaneSockets, certificate_gauges
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
 from actors.startup.obstacles import check_start
@@ -135,7 +135,7 @@ async def test_renewed_files_apply_without_a_restart(files, tmp_path, caplog):
     async with echoing(files) as port:
         shutil.copy(renewed.key, files.key)
         assert not await is_echoed(renewed, OTHER_MACHINE, port)
-        assert "expected matching" in caplog.text
+        assert "key values mismatch" in caplog.text
         shutil.copy(renewed.certificate, files.certificate)
         shutil.copy(renewed.ca, files.ca)
         assert await is_echoed(renewed, OTHER_MACHINE, port)
@@ -195,6 +195,14 @@ def test_the_ca_of_clients_is_refused(files):
     clients = {"certificate": "a", "key": "b", "client_ca": files.ca}
     with pytest.raises(ConfigError, match="also signs clients"):
         config_from({"lanes": {"tls": msgspec.to_builtins(files)}, "client_port": {"tls": clients}})
+
+
+def test_the_time_until_the_certificate_expires_is_measured(files):
+    (left_us,) = certificate_gauges(LaneSettings(files)).values()
+    assert round(left_us / 86_400e6) == 365
+    assert certificate_gauges(LaneSettings()) == {}
+    (left_us,) = certificate_gauges(LaneSettings(msgspec.structs.replace(files, key=files.ca))).values()
+    assert left_us <= 0
 
 
 @conversation
