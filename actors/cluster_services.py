@@ -11,7 +11,8 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -19,7 +20,7 @@ from actors.commands.admin_client import admin_of
 from actors.startup.ray_facts import RayFacts, kill_actors, kill_self
 from actors.startup.run_files import RunFile, write_run_file
 from actors.startup.run_record import RUN, delete_record, is_stop_requested
-from actors.storage.shared_store import SharedStore
+from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.stored_users import SOURCE, USERS, decode_users
 from actors.storage.users_file import users_warnings
 from actors.supervision.spares import in_own_thread
@@ -28,6 +29,8 @@ from actors.supervision.supervisor import STOP_S
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.users.document import encode
+
+T = TypeVar("T")
 
 POLL_S = 1.0
 FACTS_S = 5.0
@@ -66,6 +69,8 @@ class ClusterServices:
         self._run.policy = None if policy is None else msgspec.json.decode(policy)
         self._admin = admin_of(self._run)
         self._store = SharedStore(config)
+        # With one thread, the call of a cancelled task cannot reopen the connection after `close`.
+        self._thread = ThreadPoolExecutor(1, "services")
         self._users_digest: bytes | None = b""  # matches neither a document nor its absence
         self._is_recorded = False
         self._ray = RayFacts()
@@ -86,7 +91,10 @@ class ClusterServices:
         for task in self._tasks:
             task.cancel()
         await asyncio.wait(self._tasks)
-        await asyncio.to_thread(self._store.close)
+        await self._in_thread(self._store.close)
+
+    async def _in_thread(self, work: Callable[..., T], *arguments: Any) -> T:
+        return await asyncio.wrap_future(self._thread.submit(work, *arguments))
 
     def _repeat(self, step: Callable[[], Coroutine[Any, Any, None]], pause_s: float) -> None:
         async def repeat() -> None:
@@ -104,14 +112,14 @@ class ClusterServices:
 
     async def _send_users(self) -> None:
         """Send the stored users to the coordinator if they have changed."""
-        digest = await asyncio.to_thread(self._store.digest, USERS)
+        digest = await self._in_thread(self._store.digest, USERS)
         if digest == self._users_digest:
             return
-        stored = decode_users(await asyncio.to_thread(self._store.documents.get, USERS))
+        stored = decode_users(await self._in_thread(self._store.documents.get, USERS))
         encoded, damage = b"", list[str]()
         try:
             if stored.revision:
-                document, damage = await asyncio.to_thread(stored.parse)
+                document, damage = await self._in_thread(stored.parse)
                 encoded = encode(document)
                 for warning in users_warnings(document, self._config):
                     log.warning("%s: %s", SOURCE, warning)
@@ -123,10 +131,10 @@ class ClusterServices:
 
     async def _keep_record(self) -> None:
         """Write the run record once, and start the shutdown when `kittiwake stop` requests it."""
-        if await asyncio.to_thread(is_stop_requested, self._store, self._run):
+        if await self._in_thread(is_stop_requested, self._store, self._run):
             self._stopping = self._stopping or asyncio.get_running_loop().create_task(self._stop())
         elif not self._is_recorded:
-            await asyncio.to_thread(self._store.documents.put, RUN, msgspec.json.encode(self._run))
+            await self._in_thread(self._store.documents.put, RUN, msgspec.json.encode(self._run))
             self._is_recorded = True
             with contextlib.suppress(OSError):  # only a cache
                 write_run_file(self._config, self._run)
@@ -137,13 +145,17 @@ class ClusterServices:
             (self._end, STOP_S + FACTS_S),
             (lambda: in_own_thread(self._seal_output), 6 * SEAL_S),
             (lambda: in_own_thread(kill_actors), FACTS_S),
-            (lambda: asyncio.to_thread(delete_record, self._store, self._run), 2 * FACTS_S),
+            (lambda: in_own_thread(self._delete_record), 2 * FACTS_S),
         ):
             try:
                 await asyncio.wait_for(step(), limit_s)
             except Exception as error:
                 log.warning("a step of the shutdown failed: %r", error)
         await in_own_thread(kill_self)
+
+    def _delete_record(self) -> None:
+        with open_store(self._config) as store:
+            delete_record(store, self._run)
 
     def _seal_output(self) -> None:
         if self._config.output.path is not None:
@@ -154,7 +166,7 @@ class ClusterServices:
     async def _query_store(self) -> None:
         query = "SELECT name, setting FROM pg_settings WHERE name = ANY(%s)", (list(_DURABILITY),)
         try:
-            self._environment["store"] = dict(await asyncio.to_thread(self._store.postgres.run, query))
+            self._environment["store"] = dict(await self._in_thread(self._store.postgres.run, query))
         except KittiwakeError as error:
             self._environment["store"] = {"error": str(error)}
 
