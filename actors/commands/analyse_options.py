@@ -49,9 +49,7 @@ def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Co
 
 
 input_options = options(
-    click.option(
-        "--input", "source", metavar="OUT", help="The folder of matched output, or its URI. Default: output.path."
-    ),
+    click.option("--input", "source", metavar="OUT", help="The output's folder or URI. Default: output.path."),
     cluster_option,
     click.option(
         "--to",

@@ -301,9 +301,8 @@ class SlotWriter:
         """
         for closed in list(self._closed):
             if not closed.is_marked:
-                self._save_marks(
-                    self._taken.pop(closed.path, None) or read_wal_file(self._local, self.slot, closed.path)
-                )
+                self._save_marks(self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path))
+                self._taken.pop(closed.path, None)
                 self._local.create(marker_of(closed.path)).close()
                 closed.is_marked = True
         self._local.sync_folder(self._folder)
