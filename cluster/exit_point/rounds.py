@@ -1,6 +1,6 @@
 """Tracks a delivered round of device readings as one unit, with no state per publisher.
 
-A reading (`Run.is_reading`) needs no deduplication at the exit point, because only a recovery resends it, and a
+A single reading (`Run.is_single_reading`) needs no deduplication at the exit point: only a recovery resends it, and a
 recovery discards that state anyway. Its acknowledgement cannot overtake an earlier one, because its publisher had no
 other publication in flight. So the exit point acknowledges a round's unmatched readings at once, and the matched ones
 together when every connection point has confirmed all of them.

@@ -33,8 +33,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The publisher has received acknowledgements up to this sequence number, and will not retransmit those."""
     can_wait: bool = False
     """Whether the acknowledgement may be delayed by a tick because nobody waits for it, as with QoS 0."""
-    is_reading: bool = False
-    """Whether this run is one MQTT message with QoS 0 or 1 from a client with no other publication in flight."""
+    is_single_reading: bool = False
+    """Whether this run is one unretained MQTT message with QoS 0 or 1 from a client with nothing else in flight."""
     readings: bytes = b""
     """If not empty, this run stands for `count` readings from different publishers (`wire/rounds.py`)."""
 

@@ -1,8 +1,8 @@
 """Packs a round of device readings into one run, which access points and matchers forward without decoding it.
 
-A *reading* is a publication whose run has `is_reading` set. A *round* is the readings that a connection point accepts
-between two Drained events, usually in one poll of the devices' sockets. Each reading keeps its publisher's name,
-instance and sequence number, so `unpacked` restores exactly the runs that were packed.
+A *round* is the single readings (`Run.is_single_reading`) that a connection point accepts between two Drained events,
+usually in one poll of the devices' sockets. Each reading keeps its publisher's name, instance and sequence number, so
+`unpacked` restores exactly the runs that were packed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PACKED_FROM = 4
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Run]).decode
-_is_reading = attrgetter("is_reading")
+_is_reading = attrgetter("is_single_reading")
 
 
 def are_readings(runs: Iterable[Run]) -> bool:

@@ -138,12 +138,12 @@ class PublicationIntake:
         last = first + count - 1
         self.credit.take(session, last, count, size)
         publications.next_sequence = last + 1
-        can_wait = is_reading = False
+        can_wait = is_single_reading = False
         if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
         elif publications.is_mqtt and count == 1 and not publications.unacknowledged:
             has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
-            can_wait, is_reading = has_bytes and last < publications.credit_upto, True
+            can_wait, is_single_reading = has_bytes and last < publications.credit_upto, True
         # A client never resends more publications than its window holds.
         oldest, settled = last - self._flow.publish_window, publications.settled
         run = Run(
@@ -157,7 +157,7 @@ class PublicationIntake:
             frame.time_us,
             settled if settled > oldest else oldest,
             can_wait,
-            is_reading,
+            is_single_reading,
         )
         if not session.permission.unrestricted_publish:
             lengths, payload = self._authorized(session, first, lengths, payload)

@@ -16,7 +16,7 @@ HERE, THERE = client_key(0, 1), client_key(1, 1)
 
 
 def reading(device, sequence=1):
-    return Run(f"d{device}", device, client_key(device % 2, 100 + device), sequence, 1, 5, is_reading=True)
+    return Run(f"d{device}", device, client_key(device % 2, 100 + device), sequence, 1, 5, is_single_reading=True)
 
 
 def acknowledged_devices(bench):
@@ -53,9 +53,9 @@ def history(seed, *, has_rounds):
             idle = [device for device in sent if sent[device] == acknowledged[device] or rng.random() < 0.03]
             runs = []
             for device in rng.sample(idle, min(len(idle), rng.randint(1, 5))):
-                is_reading = has_rounds and sent[device] == acknowledged[device]
+                is_single_reading = has_rounds and sent[device] == acknowledged[device]
                 sent[device] += 1
-                runs.append(replace(reading(device, sent[device]), is_reading=is_reading))
+                runs.append(replace(reading(device, sent[device]), is_single_reading=is_single_reading))
             audiences = rng.choice([[[HERE]], [[HERE, THERE]], [[HERE], []], [[HERE], [THERE], [HERE, THERE]]])
             found = {at: dict.fromkeys(own, (1,)) for at in range(len(runs)) if (own := rng.choice(audiences))}
             rejected = [(at, "malformed") for at in range(len(runs)) if at not in found and rng.random() < 0.1]
