@@ -52,7 +52,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_delivery import plain_packets
+from cluster.mqtt.plain_delivery import DirectEncoder, plain_packets
 from cluster.mqtt.plain_reading import PlainReader, plain_pubacks
 from cluster.mqtt.publishing import MqttPublishing, Reading
 from cluster.mqtt.reader import KnownTopics, PacketReader
@@ -161,6 +161,8 @@ class MqttConnection:
         self._subscribing = Subscribing(self.link, settings)
         self._exchanges = Exchanges(self.link)
         self._delivering = Delivering(self.link, self._subscribing, self._exchanges)
+        self._direct: DirectEncoder | None = None
+        """The encoder for the subscription that matched last. Any packet or frame that is handled discards it."""
         self._connect: ConnectPacket | None = None
         self._assigned = ""
         self.hello: Hello | None = None
@@ -251,6 +253,7 @@ class MqttConnection:
     def _work(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
         waiting, link = self._waiting, self.link
+        self._direct = None
         first = len(link.to_broker)
         try:
             while waiting and not link.is_over:
@@ -398,8 +401,14 @@ class MqttConnection:
         The arguments are columns of a Notify frame. Returns no bytes if `handle_frame` must handle the notifications.
         """
         link = self.link
-        if link.is_over or link.to_client or self.is_persistent or not self._exchanges.takes_plain:
+        if link.is_over or link.to_client:
             return b""
+        if (direct := self._direct) is not None and direct.numbers == numbers:
+            return direct.encode(payload)
+        if self.is_persistent or not self._exchanges.takes_plain:
+            return b""
+        if len(numbers) == 4:
+            self._direct = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
     def acknowledge_directly(self, frame: Acknowledged) -> bytes | None:
@@ -418,6 +427,7 @@ class MqttConnection:
         """Handle a frame from the connection point."""
         if self.link.is_over:
             return
+        self._direct = None
         if self._deferred is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
             self._deferred.append(frame)
         elif type(frame) is Notify:  # hot, and a failing `isinstance` is slow for frames

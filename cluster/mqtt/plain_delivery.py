@@ -50,7 +50,6 @@ _FIRST_BYTES: dict[tuple[int, bool] | None, dict[str, int]] = {
 """The first byte of an outgoing PUBLISH, by subscription options and then by the message's QoS and retain flag."""
 
 _RETAINED_QOS_0 = b"\x31"
-_CACHED_TOPIC_LENGTH = 256
 _array_head = struct.Struct(">BI").pack
 _ARRAY = 0xDD
 _SEVERAL = (1 << 32) - 1
@@ -106,6 +105,25 @@ def plain_packets(
     return _packets(payload, numbers, link.limit, *forms)
 
 
+class DirectEncoder:
+    """Encodes single QoS 0 notifications for one subscription, as `plain_packets` does, without looking it up again.
+
+    An encoder is valid until the client's subscriptions change.
+    """
+
+    __slots__ = ("_form", "_limit", "numbers")
+
+    def __init__(self, numbers: bytes, subscribing: Subscribing, link: MqttLink) -> None:
+        self.numbers = numbers
+        """The subscription's number, as the column `numbers` of a Notify frame with one match."""
+        self._limit = link.limit
+        self._form = _form(int.from_bytes(numbers, "little"), subscribing, link)
+
+    def encode(self, payload: bytes) -> bytes:
+        """Return the publication's PUBLISH packet, or no bytes if the fast encoder does not apply."""
+        return _packets(payload, self.numbers, self._limit, self._form).joined
+
+
 def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLink) -> list[bytes]:
     """Encode a new subscription's retained messages as PUBLISH packets.
 
@@ -143,13 +161,12 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
         (form, first_bytes), text, topic = by_number[number], parts.get(CONTENT), parts.get("topic")
         if (
             type(text) is str
-            and type(topic) is str
             and (first := first_bytes.get(text[:2]))
-            and len(topic) <= _CACHED_TOPIC_LENGTH
-            and (name := _encoded_topic(topic))
+            and is_topic(topic)  # with thousands of topics, a cache is slower than the check
+            and topic[0] != "$"
             and (not form.prefix or topic.startswith(form.prefix) or topic_matches(form.topic_filter, topic))
         ):
-            name, rest = form.echo + name, form.properties + text[2:].encode()
+            name, rest = form.echo + topic.encode(), form.properties + text[2:].encode()
             id_bytes = first & 2  # the bit for QoS 1 has the value 2, which is also the size of a packet identifier
             size = 2 + len(name) + id_bytes + len(rest)
             if size > longest:
@@ -164,12 +181,6 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
                 packets[place] = packet = head + rest
                 of_qos_0.append(packet)
     return PlainPackets(packets, b"".join(of_qos_0) if len(of_qos_0) == len(packets) else b"")
-
-
-@lru_cache(maxsize=1 << 15)
-def _encoded_topic(topic: str) -> bytes:
-    """Return a topic's UTF-8 bytes, or no bytes if it is invalid or starts with `$`."""
-    return topic.encode() if is_topic(topic) and topic[0] != "$" else b""
 
 
 def _form(number: int, subscribing: Subscribing, link: MqttLink) -> _PacketForm:
