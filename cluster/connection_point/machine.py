@@ -104,7 +104,7 @@ class ConnectionPoint:
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
         )
-        self._totals = SessionTotals(parts.table.sessions)
+        self._totals = SessionTotals(parts.table)
         self._conditions = RunningConditions(
             config,
             parts.clock,

@@ -108,6 +108,8 @@ class Takeovers:
 
     def step(self) -> None:
         """Run the actions that no longer have to wait."""
+        if not self._barriers and not self._waiting:
+            return
         oldest_ms = self._clock.now_ms - WAIT_MS
         while self._barriers and self._barriers[first := next(iter(self._barriers))][1] <= oldest_ms:
             self._barriers.pop(first)[0]()

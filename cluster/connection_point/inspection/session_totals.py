@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.records import Session
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages.ids import SESSION_MASK
 
 EXACT_SESSIONS: Final = 500
 """Up to this many sessions are summed on every read of the gauges, which takes a third of a millisecond."""
@@ -16,9 +18,10 @@ EXACT_SESSIONS: Final = 500
 class SessionTotals:
     """Totals over all sessions: exact for up to EXACT_SESSIONS sessions, otherwise up to two seconds old."""
 
-    def __init__(self, sessions: Mapping[int, Session]) -> None:
-        self._sessions = sessions
-        self._sweep = Sweep(sessions)
+    def __init__(self, table: ClientTable) -> None:
+        self._sessions = table.sessions
+        self._resubscribed = table.resubscribed
+        self._sweep = Sweep(table.sessions)
         self._counted: dict[str, int] | None = None
         """The totals of the last complete pass over the sessions; None if there was none."""
         self._counting: Counter[str] = Counter()
@@ -28,6 +31,8 @@ class SessionTotals:
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
+        while self._resubscribed:
+            self._sweep.wake(self._resubscribed.pop())
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
             self._counted = None
             return
@@ -36,19 +41,29 @@ class SessionTotals:
             if self._pass_age_ms < PASS_MS:
                 return
             self._pass_age_ms = 0
-        self._counting.update(_totals(self._sweep.batch(elapsed_ms)))
+        self._counting.update(_totals(self._next_subscribers(elapsed_ms)))
         if self._sweep.is_complete:
             self._counted, self._counting = dict(self._counting), Counter()
 
+    def _next_subscribers(self, elapsed_ms: int) -> Iterator[Session]:
+        """Yield the next batch's sessions that have subscriptions. Sessions that only publish are visited rarely."""
+        for session in self._sweep.batch(elapsed_ms):
+            if _subscribes(session):
+                yield session
+            else:
+                self._sweep.rest(session.key & SESSION_MASK)
+
     def gauges(self) -> dict[str, int]:
-        return self._counted or _totals(self._sessions.values())
+        return self._counted or _totals(filter(_subscribes, self._sessions.values()))
+
+
+def _subscribes(session: Session) -> bool:
+    return bool(session.subscriptions.held or (session.durable is not None and session.durable.subscriptions))
 
 
 def _totals(sessions: Iterable[Session]) -> dict[str, int]:
     queued = durable_queued = subscriptions = 0
     for session in sessions:
-        if not session.subscriptions.held and (session.durable is None or not session.durable.subscriptions):
-            continue  # most devices only publish
         subscriptions += len(session.subscriptions.held)
         if session.durable is None:
             queued += session.outbox.queued

@@ -150,6 +150,7 @@ class Changes:
 
         If the client closed the subscription, `closed` is the subscription's number.
         """
+        self._table.resubscribed.add(session)
         owner = self._table.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)

@@ -562,7 +562,8 @@ class Validity:
             self._decisions = self.store.decisions
             self._pieces |= self._held_up
             self._held_up = {}
-        self.store.build_index(LOOKS * INDEXED_PER_LOOK)
+        if self.store.index.building is not None:
+            self.store.build_index(LOOKS * INDEXED_PER_LOOK)
         left = self._direct_looks = LOOKS
         while self._pieces and left > 0:
             key = next(iter(self._pieces))

@@ -123,6 +123,15 @@ def test_a_message_to_a_persistent_session_costs_one_disk_sync_and_a_tick_saves_
     assert (len(stores), len(disk.read().sessions[0].segments)) == (11, 0)
 
 
+def test_devices_that_only_publish_are_not_summed_every_second_and_a_new_subscription_is_still_counted():
+    fleet = Fleet(1000)
+    fleet.wait(2000)
+    assert calls_of(lambda: fleet.wait(1000)) <= 3800
+    fleet.send({number: SubscribePacket(1, (TopicRequest("set", 0),)) for number in range(1, 11)})
+    fleet.wait(2000)
+    assert fleet.gauges()["subscriptions"] == 11
+
+
 @pytest.mark.parametrize("receive_maximum", [1, 2, 7])
 def test_a_small_window_never_waits_for_a_tick(receive_maximum):
     fleet, _ = with_persistent_subscriber(20, receive_maximum)
