@@ -9,6 +9,7 @@ import logging
 import os
 import platform
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -143,4 +144,25 @@ def nodes_alive() -> set[str]:
 
 def _nodes_up() -> list[dict[str, Any]]:
     nodes: Any = ray.nodes  # untyped
-    return [node for node in nodes() if node["Alive"]]
+    return without_former_nodes([node for node in nodes() if node["Alive"]], _start_times_ms)
+
+
+def without_former_nodes(
+    nodes: list[dict[str, Any]], start_times_ms: Callable[[], dict[str, int]]
+) -> list[dict[str, Any]]:
+    """Keep only the newest of the nodes that have the same address and port.
+
+    Ray may still list a machine's node from before a reboot, and the new node would answer probes in its place.
+    """
+    if len({(node["NodeManagerAddress"], node["NodeManagerPort"]) for node in nodes}) == len(nodes):
+        return nodes
+    started = start_times_ms()
+    oldest_first = sorted(nodes, key=lambda node: started.get(node["NodeID"], 0))
+    return list({(node["NodeManagerAddress"], node["NodeManagerPort"]): node for node in oldest_first}.values())
+
+
+def _start_times_ms() -> dict[str, int]:
+    from ray._private.worker import global_worker
+
+    worker: Any = global_worker  # `ray.nodes` omits the start times
+    return {node.hex(): info.start_time_ms for node, info in worker.gcs_client.get_all_node_info().items()}

@@ -67,6 +67,7 @@ class Machines:
         self.lost_ms = max(config.timing.machine_lost_ms, 0 if self._has_store else config.timing.role_lost_ms)
         self.known: dict[str, Machine] = {}
         """The machines by Ray node id. Several nodes can have the same address."""
+        self._former: set[str] = set()  # silent nodes whose address another node now has
         self._now_ms = 0
         self._isolated_ms = 0  # when the coordinator last seemed to be cut off
         self.are_reported = False
@@ -84,13 +85,22 @@ class Machines:
             machine.is_listed = machine.id in listed
             if not machine.is_listed and machine.id not in occupied:
                 del self.known[machine.id]
+        self._former &= {node.id for node in nodes if not node.answered}
         for node in nodes:
+            if node.id in self._former:
+                continue
             machine = self.known.setdefault(node.id, Machine(node, self._now_ms))
             machine.node, machine.spares, machine.free = node, node.spares, node.free + node.spares
             if node.answered is not None:
                 machine.has_answered = node.answered
             if node.answered:
                 self.heard(node.id)
+        # After a reboot a machine is a new node, and Ray may go on listing the former one.
+        answering = {machine.address for machine in self.known.values() if not self.is_down(machine.id)}
+        for machine in list(self.known.values()):
+            if machine.is_silent and machine.address in answering and machine.id not in occupied:
+                self._former.add(machine.id)
+                del self.known[machine.id]
 
     def heard(self, node: str) -> None:
         """Record a sign of life from a machine."""
@@ -173,8 +183,11 @@ class Machines:
         return sorted(found, key=lambda machine: (machine.address, machine.id))
 
     def witnesses(self) -> Witnesses | None:
-        """Return the message that enables the connection points' fence, or None without a store or known machines."""
-        addresses = [(machine.address, machine.node.port) for machine in self.workers()]
+        """Return the message that enables the connection points' fence, or None without a store or known machines.
+
+        A silent machine is left out. Otherwise its loss would make every later outage of the store stop all traffic.
+        """
+        addresses = [(machine.address, machine.node.port) for machine in self.workers() if not machine.is_silent]
         return Witnesses(addresses) if self._has_store and addresses else None
 
     def eligible(self) -> list[Machine]:

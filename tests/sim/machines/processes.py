@@ -143,7 +143,7 @@ class Slice(Process):
             return
         if not site.reaches_store(self.machine):
             addresses = self.fence.to_probe()
-            if addresses and all(site.probe(self.machine, address) for address, _ in addresses):
+            if addresses and all(not port and site.probe(self.machine, address) for address, port in addresses):
                 self.perform(self.fence.confirm(now_ms, now_ms, by_store=False))
         elif site.store.owns(self.peer, self.incarnation):
             self.perform(self.fence.confirm(now_ms, now_ms, by_store=True))

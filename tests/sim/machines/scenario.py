@@ -24,7 +24,7 @@ from tests.sim.machines.clients import Device, Publisher, Reader, check_retained
 from tests.sim.machines.site import Site
 
 PAUSE_S, COORDINATOR_PAUSE_S = 5, 12
-FAULTS = ("dies", "cut off", "briefly cut off", "store away")
+FAULTS = ("dies", "cut off", "briefly cut off", "store away", "reboots", "dies with the store")
 
 
 class Run:
@@ -92,7 +92,7 @@ class Run:
 
     async def _fault(self, number):
         site, rng = self.site, self.rng
-        kind = rng.choices(FAULTS, (3, 5, 2, 1))[0]
+        kind = rng.choices(FAULTS, (3, 5, 2, 1, 1, 1))[0]
         machine = rng.choice([process.machine for process in site.running])
         # This publisher has no subscriber yet, so it needs neither the store nor another machine.
         unread = self._publish(Publisher(self, f"unread{number}", lambda process: process.machine is machine))
@@ -116,6 +116,17 @@ class Run:
         elif kind == "briefly cut off":
             machine.is_cut_off = True
             await asyncio.sleep(rng.uniform(0.5, 8 if has_leader else 3.5))
+        elif kind == "reboots":
+            site.kill(machine)
+            await asyncio.sleep(rng.uniform(0.5, 3))
+        elif kind == "dies with the store":
+            site.kill(machine)
+            await asyncio.sleep(rng.choice((0, rng.uniform(2, 3.5))))  # at once, or in the middle of the recovery
+            site.store.is_up = False
+            await asyncio.sleep(6)
+            site.store.is_up = True
+            await asyncio.sleep(COORDINATOR_PAUSE_S)
+            self._check_pause(self._read, self.now - COORDINATOR_PAUSE_S, COORDINATOR_PAUSE_S - 1)
         else:
             if kind == "dies":
                 site.kill(machine)

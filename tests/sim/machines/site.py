@@ -1,7 +1,7 @@
 """Three machines, the network between them, and models of Ray and of a load balancer.
 
-Ray's head and the store are elsewhere. Ray never notices a machine that is cut off, and notices a dead one only when it
-comes back as a new node. Clients reach every running machine, also one that is cut off from the cluster.
+Ray's head and the store are elsewhere. Ray never declares a node dead, and a dead machine comes back as a new node.
+Clients reach every running machine, also one that is cut off from the cluster.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Site:
         self.running, self.slices, self.spawned, self.doomed = [], {}, set(), set()
         self.sockets, self._connections = {}, 0
         self._dials, self._starts, self._is_due = {}, [], False
-        self.leader = None
+        self.leader, self._former_nodes = None, []
         self._lead(rng.choice(list(self.machines.values())))
         self._tick()
 
@@ -116,12 +116,10 @@ class Site:
     # Ray ----------------------------------------------------------------------------------------------------------
 
     def nodes_seen_from(self, origin):
-        return m.Nodes(
-            [
-                m.Node(one.id, name, 0, 4, 40, one is origin, answered=self.probe(origin, name))
-                for name, one in self.machines.items()
-            ]
-        )
+        nodes = [m.Node(node, node[0], 1, 4, 40) for node in self._former_nodes]
+        for name, one in self.machines.items():
+            nodes.append(m.Node(one.id, name, 0, 4, 40, one is origin, answered=self.probe(origin, name)))
+        return m.Nodes(nodes)
 
     def spawn(self, leader, peer, incarnation, node):
         self.spawned.add(incarnation)
@@ -162,10 +160,9 @@ class Site:
 
     def restore(self, machine):
         if not machine.is_running:
+            self._former_nodes.append(machine.id)
             machine.boots += 1
             machine.standby = LeaseWatch()
-            for process in [one for one in self.slices.values() if one.machine is machine]:
-                self.leader.feed(m.Died(process.peer, process.incarnation, "Ray declares its node dead"))
         machine.is_running, machine.is_cut_off = True, False
 
     def _lead(self, machine):

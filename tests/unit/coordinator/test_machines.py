@@ -8,7 +8,20 @@ from msgspec.structs import replace
 from cluster.config import RaySettings, StoreSettings
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import decode_state
-from cluster.messages import CONNECTION_POINT, MATCHER, Kill, Node, Nodes, Peer, Spawn, SpawnFailed, Stop, Tick
+from cluster.messages import (
+    CONNECTION_POINT,
+    MATCHER,
+    Kill,
+    Node,
+    Nodes,
+    Peer,
+    Send,
+    Spawn,
+    SpawnFailed,
+    Stop,
+    Tick,
+    Witnesses,
+)
 from tests.unit.control import Control, layers
 
 CP0 = Peer(CONNECTION_POINT, 0)
@@ -37,7 +50,7 @@ class Site(Control):
         def node(name):
             answered = None if name in self.cut else name not in self.refusing
             cpus, free = 4 * (name != "head"), 40 * (name not in self.full)
-            return Node(name, f"ip-{name}", 1, cpus, free, name == "a", self.spares[name], answered)
+            return Node(name, f"ip-{name.rstrip('2')}", 1, cpus, free, name == "a", self.spares[name], answered)
 
         self.feed(Nodes([node(name) for name in ("head", *self.names)]))
 
@@ -232,6 +245,23 @@ def test_with_a_store_a_machine_that_returns_gets_its_share_once_the_cluster_is_
     site.take()
     site.run_ms(7000)
     assert not site.taken(Spawn)
+
+
+def test_a_rebooted_machine_is_listed_once_although_ray_still_lists_its_former_node():
+    site = Site()
+    site.cut.add("b")
+    site.run_ms(3000)
+    site.names.append("b2")
+    site.run_ms(250)
+    assert site.states() == {"head": "up", "a": "up", "b2": "up", "c": "up"}
+
+
+def test_connection_points_do_not_wait_for_a_silent_machine_when_the_store_is_away():
+    site = Site()
+    site.cut.add("b")
+    site.run_ms(3000)
+    lists = {one.peer: one.message.addresses for one in site.taken(Send) if isinstance(one.message, Witnesses)}
+    assert list(lists.values()) == [[("ip-a", 1), ("ip-c", 1)]] * 2
 
 
 def test_a_successor_replaces_the_slices_on_its_predecessors_machine_after_a_short_wait():

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from actors.supervision.processes import without_former_nodes
+
 STORY = """
 import os, threading
 began = os.nice(max(0, 5 - os.nice(0)))  # behind all others, at whatever the tests themselves run
@@ -38,3 +40,10 @@ def test_one_that_may_not_change_that_says_so() -> None:
     assert nice == {began}
     assert "behind every other process" in logged
     assert "RAY_worker_niceness=0" in logged
+
+
+def test_of_two_nodes_with_one_address_and_port_only_the_newer_counts():
+    ports = {"new": 1, "old": 1, "other": 2}
+    nodes = [{"NodeID": name, "NodeManagerAddress": "10.0.0.1", "NodeManagerPort": ports[name]} for name in ports]
+    kept = without_former_nodes(nodes, lambda: {"old": 1, "new": 2, "other": 0})
+    assert {node["NodeID"] for node in kept} == {"new", "other"}
