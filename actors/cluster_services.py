@@ -73,6 +73,7 @@ class ClusterServices:
         self._thread = ThreadPoolExecutor(1, "services")
         self._users_digest: bytes | None = b""  # matches neither a document nor its absence
         self._is_recorded = False
+        self._is_closed = False
         self._ray = RayFacts()
         self._ray_query: asyncio.Future[dict[str, Any]] | None = None
         self._stopping: asyncio.Task[None] | None = None
@@ -88,6 +89,7 @@ class ClusterServices:
                 self._repeat(self._serve_page, FACTS_S)
 
     async def close(self) -> None:
+        self._is_closed = True
         for task in self._tasks:
             task.cancel()
         await asyncio.wait(self._tasks)
@@ -99,14 +101,15 @@ class ClusterServices:
     def _repeat(self, step: Callable[[], Coroutine[Any, Any, None]], pause_s: float) -> None:
         async def repeat() -> None:
             reported = ""
-            while True:
+            # Before Python 3.12, `wait_for` swallows a cancellation that arrives together with its result.
+            while not self._is_closed:
                 try:
                     await step()
                     reported = ""
                 except Exception as error:  # a failed task must not end the coordinator
                     if reported != (reported := str(error)):
                         log.warning("%s; retrying", error, exc_info=not isinstance(error, KittiwakeError))
-                await asyncio.sleep(pause_s)
+                await asyncio.sleep(0 if self._is_closed else pause_s)
 
         self._tasks.append(asyncio.get_running_loop().create_task(repeat()))
 
