@@ -41,6 +41,7 @@ from bench.machines.hosts import BRIDGE_ADDRESS, Host, isolate
 from bench.machines.site import Site, install, start_cluster
 from cluster.errors import KittiwakeError
 
+STABLE_S = 3.0
 WRONG = ("lost", "duplicated", "out_of_order")
 
 
@@ -133,12 +134,19 @@ class Trial:
         self._wait("every subscriber receives from every publisher", lambda: self._ledger.has_passed(mark), 0.1)
 
     def _wait_until_repaired(self) -> None:
-        """Wait until every node has a connection point and its spare processes, and a standby coordinator runs."""
+        """Wait until the status has reported for STABLE_S that any machine may be lost.
+
+        A single report is not enough, because a replaced coordinator answers for a moment when its machine is back.
+        """
+        since = time.monotonic()
 
         def is_repaired() -> bool:
+            nonlocal since
             with contextlib.suppress(KittiwakeError):  # no coordinator answers yet
                 self._status = self._site.status()
-                return _is_whole(self._status, len(self._site.nodes))
+                if _is_whole(self._status, len(self._site.nodes)):
+                    return time.monotonic() - since >= STABLE_S
+            since = time.monotonic()
             return False
 
         self._wait("the cluster has repaired itself", is_repaired, 0.5)
@@ -165,8 +173,9 @@ def _is_whole(status: dict[str, Any], node_count: int) -> bool:
     machines = [row for row in status["machines"] if row["state"] == "up" and row["cpus"]]
     ready = [row for row in machines if row["spares"] >= row["spares_wanted"]]
     hosts = {row.get("host") for row in status["members"] if row["layer"] == "connection_point"}
+    risks = set(status["risks"])
     is_calm = status["state"] == "serving" and (status["operation"] or {}).get("state") != "running"
-    return is_calm and len(ready) == len(hosts) == node_count and "standby_pid" in status["coordinator"]
+    return is_calm and len(ready) == len(hosts) == node_count and risks <= {"no_synchronous_standby"}
 
 
 def has_failed(results: dict[str, Any]) -> bool:

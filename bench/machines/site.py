@@ -19,6 +19,7 @@ import msgspec
 import yaml
 
 from actors.commands.admin_client import read_status
+from actors.monitoring.machine_loss import loss_risks
 from bench.common.brokers import THIS_CHECKOUT
 from bench.common.servers import START_S, PostgresServer, S3Server, find_program, redis_server, s3_server, serving
 from bench.machines.clients import SDK_PORT, USER
@@ -61,9 +62,10 @@ class Site:
         return host.run(sys.executable, "-m", "actors.cli", *arguments, "--config", "machines.yaml")
 
     def status(self) -> dict[str, Any]:
-        """Return the cluster's status, without the CPU time that a command needs. Raises KittiwakeError."""
+        """Return the cluster's status and its `risks`, more cheaply than a command. Raises KittiwakeError."""
         config = load_config(self.image / "machines.yaml")
-        return asyncio.run(read_status(msgspec.structs.replace(config, data_directory=f"{self.image}.cache")))
+        status = asyncio.run(read_status(msgspec.structs.replace(config, data_directory=f"{self.image}.cache")))
+        return status | {"risks": loss_risks(config, status)}
 
 
 @contextlib.contextmanager
