@@ -5,6 +5,7 @@ The decision is a pure function of the configuration and the status document.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -72,12 +73,10 @@ def _ray_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
     hosts |= {row["address"] for row in status.get("machines", []) if row["coordinator"]}
     if ray["head"] is not None and ray["head"] in hosts:
         yield "busy_head", f"Ray's head {ray['head']} runs cluster processes: start it with --num-cpus=0"
-    unusable = {row["address"] for row in status.get("machines", []) if row["state"] != "up"}
-    places = {
-        address: int(cpus / config.ray.cpus_per_role + 1e-6)
-        for address, cpus in ray["cpus"].items()
-        if address not in unusable
-    }
+    places: Counter[str] = Counter()
+    for row in status.get("machines", []):  # a rebooted machine is listed once for each of its Ray nodes
+        if row["state"] == "up":
+            places[row["address"]] += int(row["cpus"] / config.ray.cpus_per_role + 1e-6)
     needed = len(status["members"]) + 1  # and the coordinator
     left = sum(places.values()) - max(places.values(), default=0)
     if left < needed:

@@ -27,7 +27,7 @@ STATUS = {
     ],
     "machines": [
         {"address": name, "state": "up", "coordinator": name == "a", "slices": ["exit_point 0"]}
-        | {"spares": 0, "spares_wanted": 1}
+        | {"spares": 0, "spares_wanted": 1, "cpus": 4 if name == "a" else 1}
         for name in "abc"
     ],
     "environment": {
@@ -63,7 +63,7 @@ def test_a_sound_cluster_may_lose_any_machine():
         ("status.environment.ray.has_redis", None, "ray_unknown"),
         ("status.environment.ray", {"error": "no response"}, "ray_unknown"),
         ("status.members.2.host", "head", "busy_head"),
-        ("status.environment.ray.cpus.c", 0.9, "capacity"),
+        ("status.machines.2.cpus", 0.9, "capacity"),
         ("status.machines.2.state", "draining", "capacity"),
     ],
 )
@@ -74,6 +74,11 @@ def test_each_weakness_is_reported_alone(path, value, risk):
         place = place[int(key) if key.isdigit() else key]
     place[last] = value
     assert list(loss_risks(config_from(given["settings"]), given["status"])) == [risk]
+
+
+def test_the_former_ray_node_of_a_rebooted_machine_does_not_count():
+    former = STATUS["machines"][2] | {"state": "silent"}
+    assert loss_risks(config_from(SETTINGS), STATUS | {"machines": [*STATUS["machines"], former]}) == {}
 
 
 def test_a_single_machine_may_not_be_lost():
