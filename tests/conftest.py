@@ -16,6 +16,7 @@ from xdist.scheduler import LoadScopeScheduling
 from actors.launch import prepare_environment
 from bench.common import environment
 from bench.common.servers import PostgresServer, s3_server
+from tests.outside import needs_programs
 
 pytest_plugins = ["tests.selection"]
 
@@ -43,6 +44,7 @@ SHARED_CLUSTERS = {"large", "small"}
 
 @pytest.fixture(scope="session")
 def postgres_server():
+    needs_programs("initdb")
     with PostgresServer(fsync="off") as server:
         yield server
 
@@ -56,6 +58,7 @@ def store_url(postgres_server):
 @pytest.fixture(scope="session")
 def s3():
     """An S3-compatible server with one bucket. Its credentials are in the environment."""
+    needs_programs("weed")
     with s3_server() as server, pytest.MonkeyPatch.context() as patch:
         for name, value in server.environment.items():
             patch.setenv(name, value)

@@ -1,10 +1,12 @@
-"""Locates test data that is not part of the repository: third-party suites, real readings and released data."""
+"""Locates what tests need outside the repository: programs, third-party suites, real readings and released data."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import pytest
+
+from bench.common.servers import find_program
 
 SHARED = Path(__file__).parents[2] / "shared"
 RELEASED = SHARED / "released"
@@ -15,3 +17,12 @@ RELEASES = sorted(script.parent.name for script in RELEASED.glob("*/open_data.py
 def needs_folder(folder: Path, content: str) -> pytest.MarkDecorator:
     """Return a mark that skips a test if the folder is missing. The reason names the folder and its content."""
     return pytest.mark.skipif(not folder.is_dir(), reason=f"put {content} into {folder}")
+
+
+def needs_programs(*names: str) -> None:
+    """Skip the running test if one of these programs is not installed."""
+    try:
+        for name in names:
+            find_program(name)
+    except FileNotFoundError as error:
+        pytest.skip(str(error))

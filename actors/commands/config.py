@@ -16,7 +16,7 @@ from actors.commands.operations import table
 HERE = Path(__file__).resolve()
 PLACES = (HERE.parents[2] / "configs", HERE.parents[2] / "kittiwake" / "configs")
 """Where the example files are stored in a checkout, and in an installed package."""
-KINDS = (".yaml", ".yml", ".json", ".cfg")
+KINDS = (".yaml", ".yml", ".json", ".cfg", ".env")
 
 MADE = {
     "settings": "Every setting of a cluster, with its default and what it means.",

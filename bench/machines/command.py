@@ -123,7 +123,8 @@ class Trial:
             begin = time.monotonic()
             self._wait_for_service()
             repair = time.monotonic()
-        self._wait_until_repaired()
+        if not kind.is_final:
+            self._wait_until_repaired()
         self._wait_for_service()
         end = time.monotonic()
         times = {"pause_s": self._ledger.pause_s(begin, repair), "return_s": self._ledger.pause_s(repair, end)}

@@ -29,6 +29,14 @@ def wipe(site: Site, host: Host) -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def lose(site: Site, host: Host) -> Iterator[None]:
+    """Like `wipe`, but the machine never comes back."""
+    host.destroy()
+    site.nodes.remove(host)
+    yield
+
+
+@contextlib.contextmanager
 def drain(site: Site, host: Host) -> Iterator[None]:
     """The machine is drained from another machine, and then put back into service."""
     other = next(node for node in site.nodes if node is not host)
@@ -57,11 +65,14 @@ class Kind(NamedTuple):
     inject: Callable[[Site, Host], contextlib.AbstractContextManager[None]]
     stops_service: bool = False
     """Whether delivery may wait for the repair. The pause then counts from the repair."""
+    is_final: bool = False
+    """Whether the fault is never repaired, so that no other fault may follow."""
 
 
 KINDS = {
     "cut": Kind(cut),
     "wipe": Kind(wipe),
+    "lose": Kind(lose, is_final=True),
     "drain": Kind(drain),
     "store": Kind(store, stops_service=True),
     "objects": Kind(objects),

@@ -1,0 +1,46 @@
+"""A cluster of three machines without a shared directory loses machines, and nothing that it has acknowledged."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from bench.machines.ledger import Ledger
+from tests.manual import ROOT
+from tests.outside import needs_programs
+from tests.selection import slow
+
+
+@pytest.mark.live
+@pytest.mark.parametrize(("arguments", "count"), [("--plan=lose:coordinator", 1), slow("--faults=11", 11)])
+def test_nothing_is_lost_with_a_machine(arguments, count):
+    needs_programs("initdb", "redis-server", "haproxy", "weed", "tcpdump", "ip")
+    if subprocess.run(["unshare", "--net", "--pid", "--fork", "true"], capture_output=True).returncode or os.geteuid():
+        pytest.skip("run the tests as root, which may create namespaces")
+    # The priority keeps the other test process from starving four machines' worth of processes.
+    command = ["nice", "-n", "-10", sys.executable, "-m", "bench.machines", "--json", "--hold=0", arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600 + 120 * count)
+    assert done.returncode == 0, done.stdout + done.stderr
+    results = json.loads(done.stdout)
+    assert len(results["faults"]) == count
+    assert results["acknowledged"] > 0
+    assert (results["lost"], results["duplicated"], results["out_of_order"]) == (0, 0, 0)
+    assert results["missing"] == {"offline_session": 0, "retained": 0, "output": 0}
+    between, control = results["capture"]["between_machines"], results["capture"]["to_postgresql"]
+    assert (between["bytes"] > 0, between["readings"], control["readings"] > 0) == (True, 0, True)
+
+
+def test_the_ledger_counts_each_kind_of_wrong_delivery(monkeypatch):
+    ledger = Ledger(["device"], ["lab"])
+    ledger.sent["device"].acknowledged = 6
+    ledger.sent["device"].resent.add(4)
+    deliveries = [(0, False), (2, False), (1, False), (2, False), (2, True), (4, False), (4, False), (5, False)]
+    with monkeypatch.context() as patch:
+        patch.setattr("bench.machines.ledger.time", type("Clock", (), {"monotonic": iter([1, 2, 3, 7, 8]).__next__}))
+        for delivery in deliveries:
+            ledger.streams["lab", "device"].add(*delivery)
+    counts = ledger.count({"device": 0}, ledger.mark())
+    assert counts == {"lost": 1, "duplicated": 1, "redelivered": 2, "out_of_order": 1}
+    assert (ledger.pause_s(0, 9), ledger.pause_s(7.5, 20)) == (4, 12)
