@@ -2,6 +2,7 @@
 
 database       opens SQLite files, and runs transactions
 postgres       connects to PostgreSQL, and fences its writers
+postgres_connection  one connection to the primary: atomic calls, and the detection of a failover
 store          the coordinator's state and its history of operations
 postgres_coordinator  the same state in PostgreSQL
 lease          records which coordinator is active, and its address

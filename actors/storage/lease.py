@@ -104,7 +104,11 @@ def read_lease(postgres: Postgres) -> Lease:
 
 
 class LeaseTable:
-    """One coordinator process's access to the lease. Each method may raise StoreUnavailable, and is safe to repeat."""
+    """One coordinator process's access to the lease. Each method may raise StoreUnavailable, and is safe to repeat.
+
+    Every transaction is a single statement. A process that hung between two statements would keep its row locks, and
+    block all other coordinators.
+    """
 
     def __init__(self, postgres: Postgres, own: Candidate) -> None:
         self._postgres = postgres
@@ -123,10 +127,11 @@ class LeaseTable:
         and must not lose the lease for that.
         """
         report = (
-            "INSERT INTO standbys VALUES (%s, %s, %s, %s, 0) ON CONFLICT (actor) DO UPDATE"
-            " SET node = excluded.node, host = excluded.host, pid = excluded.pid, counter = standbys.counter + 1"
+            "WITH reported AS (INSERT INTO standbys VALUES (%s, %s, %s, %s, 0) ON CONFLICT (actor) DO UPDATE"
+            " SET node = excluded.node, host = excluded.host, pid = excluded.pid, counter = standbys.counter + 1)"
+            f" SELECT {_COLUMNS} FROM lease"
         )
-        rows = self._postgres.run((report, self._own), _READ)
+        rows = self._postgres.run((report, self._own))
         return Lease(*rows[0]) if rows else Lease()
 
     def take(self, seen: Lease, run: str, holder: str) -> Lease:
@@ -137,7 +142,8 @@ class LeaseTable:
             f" SET ({_COLUMNS}) = ({', '.join(f'excluded.{name}' for name in Lease._fields)})"
             " WHERE lease.term = %s AND lease.counter = %s"
         )
-        return Lease(*self._postgres.run((take, (*wanted, seen.term, seen.counter)), _READ)[0])
+        self._postgres.run((take, (*wanted, seen.term, seen.counter)))
+        return Lease(*self._postgres.run(_READ)[0])
 
     def renew(self, held: Lease) -> dict[Candidate, int]:
         """Raise the counter, store the `run`, `released` and `port` of `held`, and return each standby's counter.

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import secrets
 import threading
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +17,10 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
+from actors.storage.postgres_connection import PrimaryConnection
+from actors.storage.postgres_connection import Statement as Statement
 from cluster.config import Config
 from cluster.errors import newer_format
-
-Statement = tuple[str, Sequence[Any]]
-"""SQL with `%s` placeholders, and its parameters."""
 
 FORMAT = 1
 """The version of the schema. Raise it with any change to a table or to the encoding of its values."""
@@ -97,7 +95,7 @@ class Postgres:
             raise StoreError("store.url: percent-encode any @ or / in the password, or use store.password_file")
         self._parameters: dict[str, Any] = _CONNECTION_DEFAULTS | {"application_name": "kittiwake"} | given
         self._password_file = config.store.password_file
-        self._connection: psycopg.Connection[Any] | None = None
+        self._connection: PrimaryConnection | None = None
         self._lock = threading.Lock()
         self.schema = f"kittiwake_{config.name}"
         self.name = f"PostgreSQL at {given.get('host', 'localhost')}, database {given.get('dbname', '(default)')}"
@@ -130,14 +128,9 @@ class Postgres:
         """
         with self._lock:
             try:
-                connection = self._connection = self._connection or self._connect()
-                if len(statements) == 1:
-                    cursor = connection.execute(statements[0][0], statements[0][1] or None)
-                else:
-                    with connection.pipeline():  # in autocommit mode, a pipeline is one transaction
-                        for sql, parameters in statements:
-                            cursor = connection.execute(sql, parameters or None)
-                return [] if cursor.description is None else cursor.fetchall()
+                if self._connection is None or self._connection.closed:
+                    self._connection = self._connect()
+                return self._connection.commit_all(statements)
             except psycopg.Error as error:
                 failure = self._translate(error)
                 if isinstance(failure, StoreUnavailable):
@@ -148,20 +141,14 @@ class Postgres:
         with self._lock:
             self._disconnect()
 
-    def _connect(self) -> psycopg.Connection[Any]:
+    def _connect(self) -> PrimaryConnection:
         parameters = dict(self._parameters)
         if self._password_file is not None:
             try:
                 parameters["password"] = Path(self._password_file).read_text(encoding="utf-8-sig").strip("\r\n")
             except (OSError, UnicodeError) as error:
                 raise StoreUnavailable(f"store.password_file: {error}") from error
-        connection = psycopg.connect(autocommit=True, **parameters)
-        try:
-            connection.execute(_SESSION.format(schema=self.schema))
-        except BaseException:
-            connection.close()
-            raise
-        return connection
+        return PrimaryConnection.open(parameters, _SESSION.format(schema=self.schema))
 
     def _disconnect(self) -> None:
         if self._connection is not None:
@@ -200,6 +187,12 @@ class Ownership:
             StoreUnavailable: Repeat the call later.
             Fenced: An owner of higher rank exists.
         """
+        # A former owner that hangs in the middle of a transaction keeps its lock on the row until it is disconnected.
+        disconnect = (
+            "SELECT pg_terminate_backend(pid) FROM owners JOIN pg_stat_activity ON backend_xid = owners.xmax"
+            " WHERE resource = %s AND rank <= %s AND wait_event = 'ClientRead'"
+        )
+        self._postgres.run((disconnect, (self._resource, self._rank)))
         taken = self._postgres.run(
             (
                 "INSERT INTO owners VALUES (%s, %s, %s, 0) ON CONFLICT (resource) DO UPDATE"

@@ -72,10 +72,14 @@ class PostgresServer:
 
     Args:
         parent: Where to create the data directory.
+        primary: A running server of which this server is a streaming standby.
         settings: Server settings, such as `fsync="off"`.
     """
 
-    def __init__(self, host: str = LOOPBACK, parent: Path | None = None, **settings: str) -> None:
+    def __init__(
+        self, host: str = LOOPBACK, parent: Path | None = None, primary: PostgresServer | None = None, **settings: str
+    ) -> None:
+        self._primary = primary
         self.address = host, unused_port(host)
         self._parent = parent
         self._settings = {"listen_addresses": host, "port": self.address[1], "unix_socket_directories": ""} | settings
@@ -87,10 +91,14 @@ class PostgresServer:
         self.directory = Path(tempfile.mkdtemp(prefix="kittiwake-postgres-", dir=self._parent))
         if self._account:
             shutil.chown(self.directory, "postgres")
-        options = ["--username=kittiwake", "--auth=trust", "--no-sync", "--encoding=UTF8", "--locale=C"]
-        command = [find_program("initdb"), *options, str(self.directory)]
+        if self._primary is None:
+            command = [find_program("initdb"), "--username=kittiwake", "--auth=trust", "--encoding=UTF8", "--locale=C"]
+        else:
+            source = f"--dbname={self._primary.url('postgres')}"
+            command = [find_program("pg_basebackup"), source, "--write-recovery-conf", "--checkpoint=fast"]
+        command += ["--no-sync", f"--pgdata={self.directory}"]
         subprocess.run(command, check=True, capture_output=True, **self._account)
-        (self.directory / "pg_hba.conf").write_text("host all all samenet trust\n")
+        (self.directory / "pg_hba.conf").write_text("host all,replication all samenet trust\n")
         self.start()
         return self
 
@@ -110,6 +118,25 @@ class PostgresServer:
     def crash(self) -> None:
         """Stop the server without a checkpoint. `start` recovers its data."""
         self._running.close()
+
+    def promote(self) -> None:
+        """Make this standby a primary."""
+        command = [find_program("pg_ctl"), "promote", f"--pgdata={self.directory}"]
+        subprocess.run(command, check=True, capture_output=True, **self._account)
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Suspend all of the server's processes until the block ends. Its connections stay open."""
+        main = int((self.directory / "postmaster.pid").read_text().split()[0])
+        os.kill(main, signal.SIGSTOP)
+        children = [int(pid) for pid in Path(f"/proc/{main}/task/{main}/children").read_text().split()]
+        try:
+            for pid in children:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in (*children, main):
+                os.kill(pid, signal.SIGCONT)
 
     def url(self, database: str) -> str:
         return f"postgresql://kittiwake@{self.address[0]}:{self.address[1]}/{database}"

@@ -1,5 +1,6 @@
 """The connection to PostgreSQL: transactions, fencing and errors, against a real server."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -36,6 +37,46 @@ def test_the_statements_of_one_call_are_one_transaction(postgres):
         postgres.run(insert(3), insert(1), insert(4))
     assert not isinstance(raised.value, StoreUnavailable)
     assert numbers(postgres) == [1, 2]
+
+
+def test_a_statement_that_the_driver_rejects_commits_none_of_the_earlier_ones(postgres, caplog):
+    with pytest.raises(StoreError, match="NUL") as raised:
+        postgres.run(insert(1), put_document("a\0b", b""))
+    assert not isinstance(raised.value, StoreUnavailable)
+    assert (numbers(postgres), caplog.text) == ([], "")
+
+
+def test_an_error_that_arrives_while_a_transaction_is_being_sent_is_raised_and_not_logged(postgres, caplog):
+    for count in (1, 3, 10, 30, 1000):
+        with pytest.raises(StoreError, match="division by zero"):
+            postgres.run(("SELECT 1 / 0", ()), *map(insert, range(count)))
+    assert (numbers(postgres), caplog.text) == ([], "")
+
+
+def test_a_former_owner_that_hangs_in_a_transaction_does_not_block_its_successor(postgres, store_url):
+    former, hangs, resumes = Ownership(postgres, "slot 0", 1), threading.Event(), threading.Event()
+
+    class Hanging(list):
+        def __len__(self):
+            hangs.set()
+            resumes.wait()
+            return 1
+
+    former.acquire()
+    with ThreadPoolExecutor(1) as pool, connect(store_url) as other:
+        writing = pool.submit(former.write, insert(1), ("INSERT INTO numbers VALUES (%s)", Hanging([2])))
+        try:
+            hangs.wait()
+            while not other.run(("SELECT FROM owners WHERE xmax::text <> '0'", ())):
+                pass
+            other.run(("SET lock_timeout = '10s'", ()))
+            Ownership(other, "slot 0", 2).acquire()
+        finally:
+            resumes.set()
+        assert isinstance(writing.exception(), StoreUnavailable)
+    with pytest.raises(Fenced):
+        former.write(insert(1), insert(2))
+    assert numbers(postgres) == []
 
 
 def test_a_former_owner_can_neither_write_nor_take_the_resource_back(postgres):
