@@ -100,12 +100,12 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
 
 def machine_lines(document: Mapping[str, Any]) -> list[str]:
     """Return a table of the machines and their processes, between empty lines."""
-    standby = document.get("coordinator", {}).get("standby_host")
+    standbys = document.get("coordinator", {}).get("standby_hosts", [])
     rows: list[tuple[str, ...]] = [("MACHINE", "STATE", "SPARES", "PROCESSES")]
     drains = {one["node"]: one for one in document.get("drains", [])}
     for one in document.get("machines", []):
         state = drains[one["node"]]["state"] if one["state"] == "draining" and drains else one["state"]
-        coordinators = ["coordinator"] * one["coordinator"] + ["standby coordinator"] * (one["address"] == standby)
+        coordinators = ["coordinator"] * one["coordinator"] + ["standby coordinator"] * (one["address"] in standbys)
         processes = ", ".join([*coordinators, *one["slices"]]).replace("_", " ")
         rows.append((one["address"], state, f"{one['spares']} of {one['spares_wanted']}", processes or "-"))
     progress = [describe_drain(one) for one in drains.values() if one["state"] == "draining"]

@@ -7,7 +7,7 @@ succession          the interface of the election of the active coordinator
 lock_succession     the election by a file lock
 standby             keeps a standby coordinator on the same machine
 lease_succession    the election by a lease in the external store
-remote_standby      keeps a standby coordinator on another machine
+remote_standby      keeps standby coordinators on other machines
 supervisor          starts, monitors and stops slices
 spares              the pool of preloaded slice processes
 spare_pools         one such pool for each machine

@@ -54,7 +54,7 @@ class ActiveCoordinator:
         own: Whether Ray was started only for this cluster.
         policy: The scaling policy as JSON, or None for no autoscaler.
         process: This process.
-        make_standby: Creates a coordinator actor with the given name on the given Ray node. Blocking.
+        make_standby: See `StandbyActors.make`.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class ActiveCoordinator:
         policy: bytes | None,
         succession: Succession,
         process: Candidate,
-        make_standby: Callable[[str, str], Any],
+        make_standby: Callable[[str, str, bool], Any],
     ) -> None:
         self._settings = settings
         self._config = config
@@ -79,8 +79,6 @@ class ActiveCoordinator:
         self._succession = succession
         self._make_standby = make_standby
         self.process = process
-        self.standby: Candidate | None = None
-        """The standby coordinator, while one is ready to take over."""
         self._services: ClusterServices | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._growth: Growth | None = None
@@ -215,11 +213,12 @@ class ActiveCoordinator:
         others = [one for one in self._machine.machines.eligible() if not one.node.is_local and not one.node.is_head]
         return [one.id for one in sorted(others, key=lambda one: one.address == self.process.host)]
 
-    def _stands_by(self, standby: Candidate | None) -> None:
-        self.standby = standby
+    def _stands_by(self, standbys: Sequence[Candidate]) -> None:
         known = {key: value for key, value in (self._machine.process or {}).items() if not key.startswith("standby_")}
-        if standby is not None:
-            known |= {"standby_pid": standby.pid, "standby_host": standby.host}
+        if standbys:
+            first = min(standbys, key=lambda one: one.host == self.process.host)
+            hosts = [one.host for one in standbys]
+            known |= {"standby_pid": first.pid, "standby_host": first.host, "standby_hosts": hosts}
         self._machine.process = known
 
     def hand_over(self) -> bool:

@@ -1,10 +1,10 @@
-"""The Ray actor of the coordinator. One instance is active, and a second may be on standby.
+"""The Ray actor of the coordinator. One instance is active, and others may be on standby.
 
 The launcher creates and starts the first instance, which creates the standby. The standby preloads its modules and
 waits to be elected (`succession.py`). Without a standby, recovery waits several seconds for Ray to restart the actor.
 
     without `store.url`   a standby runs on the same machine if `ray.spares` is above 0, and takes over the same port
-    with `store.url`      a standby always runs on another machine, if there is one
+    with `store.url`      a standby runs on each of up to two other machines
 
 This module imports little, so that a restarted process leaves the CPU to the one that has just taken over.
 """
@@ -148,8 +148,10 @@ class CoordinatorActor:
             self._active = None
             raise
 
-    def _make_standby(self, name: str, node: str) -> Any:
+    def _make_standby(self, name: str, node: str, reserves_cpu: bool) -> Any:
         options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node)
+        if not reserves_cpu:
+            options["num_cpus"] = 0
         return ray.remote(CoordinatorActor).options(**options).remote(*self._arguments)
 
     async def stands_by(self) -> int:

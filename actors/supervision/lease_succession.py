@@ -211,9 +211,9 @@ class LeaseSuccession:
             return True
         assert self._store is not None, "the store is opened first"
         assert self._renewing is not None, "only the holder hands over"
-        if self._standby is None or self._standby.ready is None or self._store.pending or self._outage:
+        if self._standby is None or not self._standby.ready or self._store.pending or self._outage:
             return False
-        log.warning("the coordinator hands over to the standby on %s", self._standby.ready.host)
+        log.warning("the coordinator hands over to a standby")
         self._change(released=True)
         self._renewing.add_done_callback(lambda _: self._leave(SystemExit("handed over")))
         return True

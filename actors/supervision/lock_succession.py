@@ -121,9 +121,9 @@ class LockSuccession:
         own, name = self._own, other_name(self._own.actor)
 
         def on_change(pid: int | None) -> None:
-            actors.on_change(None if pid is None else own._replace(actor=name, pid=pid))
+            actors.on_change([] if pid is None else [own._replace(actor=name, pid=pid)])
 
-        await Standby(name, actors.find, lambda _: actors.make(name, own.node), actors.kill, on_change).run()
+        await Standby(name, actors.find, lambda _: actors.make(name, own.node, True), actors.kill, on_change).run()
 
     def hand_over(self) -> bool:
         return False  # the standby is on the same machine

@@ -1,4 +1,7 @@
-"""Keeps one standby coordinator on a machine other than the active coordinator's.
+"""Keeps up to two standby coordinators, each on its own machine and neither on the active coordinator's.
+
+Replacing a standby takes many seconds, and needs Ray's head. The second standby covers that time. It reserves no CPU,
+so it never takes the place of a slice.
 
 A standby shows that it is alive by raising a counter in the store, which the active coordinator reads with each renewal
 of its lease. A lost standby is therefore replaced after a few seconds, even while Ray still lists its node. Each
@@ -19,6 +22,9 @@ from actors.supervision.spares import in_own_thread
 from actors.supervision.succession import StandbyActors
 from cluster.messages import COORDINATOR
 
+STANDBYS = 2
+ADOPT_RENEWALS = 3
+"""The number of renewals that a new coordinator needs to recognise the standbys that are already running."""
 LOST_RENEWALS = 4
 """A standby is lost if its counter is unchanged for this many renewals. An outage of the store thus does not count."""
 START_RENEWALS = 60
@@ -35,7 +41,7 @@ class _Starting(NamedTuple):
 
 
 class RemoteStandby:
-    """Creates, monitors and replaces the standby while `run` is running.
+    """Creates, monitors and replaces the standbys while `run` is running.
 
     Args:
         is_confirmed: Returns whether the lease was renewed just now. Nothing is created or killed otherwise.
@@ -53,8 +59,8 @@ class RemoteStandby:
         self._starting: _Starting | None = None
         self._created = 0
         self._is_tidy = False
-        self.ready: Candidate | None = None
-        """The standby that can take over now."""
+        self.ready: list[Candidate] = []
+        """The standbys that can take over now, oldest first."""
 
     def observe(self, counters: Mapping[Candidate, int]) -> None:
         """Record the standbys' counters as read by one renewal of the lease."""
@@ -66,19 +72,27 @@ class RemoteStandby:
         self._raised = {name: one for name, one in self._raised.items() if self._renewal - one[1] < LOST_RENEWALS}
         nodes = self._actors.nodes()
         alive = {name: candidate for name, (candidate, _) in self._raised.items() if candidate.node in nodes}
-        former, starting = self.ready, self._starting
-        if former is not None and former.actor not in alive:
-            self._give_up(former.node)
-        self.ready = alive.get("" if former is None else former.actor) or next(iter(alive.values()), None)
-        if self.ready != former:
-            self._starting, self._is_tidy = None, False
-            self._actors.on_change(self.ready)
-        elif starting is not None and (starting.node not in nodes or self._renewal - starting.renewal > START_RENEWALS):
-            self._give_up(starting.node)
+        for lost in self.ready:
+            if lost.actor not in alive or alive[lost.actor].node != lost.node:
+                self._failed[lost.node] = self._renewal
+        by_node: dict[str, Candidate] = {}
+        for name in (*(one.actor for one in self.ready), *alive):
+            if name in alive:
+                by_node.setdefault(alive[name].node, alive[name])
+        if (ready := list(by_node.values())[:STANDBYS]) != self.ready:
+            self.ready, self._is_tidy = ready, False
+            self._actors.on_change(ready)
+        if (starting := self._starting) is not None:
+            if starting.node not in self._vacant_nodes():
+                self._starting, self._is_tidy = None, False
+            elif self._renewal - starting.renewal > START_RENEWALS:
+                self._failed[starting.node] = self._renewal
+                self._starting, self._is_tidy = None, False
 
-    def _give_up(self, node: str) -> None:
-        self._failed[node] = self._renewal
-        self._starting, self._is_tidy = None, False
+    def _vacant_nodes(self) -> list[str]:
+        """Return the nodes on which a further standby could run, best first."""
+        taken = {one.node for one in self.ready}
+        return [] if len(taken) == STANDBYS else [node for node in self._actors.nodes() if node not in taken]
 
     async def run(self) -> None:
         """Repeat `step` until cancelled."""
@@ -91,12 +105,14 @@ class RemoteStandby:
 
     async def step(self) -> None:
         """Create a standby if one is missing, or else kill the surplus coordinator actors."""
-        if not self._is_confirmed():
+        is_settled = self._renewal >= ADOPT_RENEWALS
+        may_adopt = not is_settled and (self._counters or not self._renewal)
+        if may_adopt or not self._is_confirmed():
             return
-        nodes = self._actors.nodes()
-        if self.ready is None and self._starting is None and nodes and self._actors.may_create():
+        nodes = self._vacant_nodes()
+        if self._starting is None and nodes and self._actors.may_create():
             await self._create(min(nodes, key=lambda node: self._failed.get(node, 0)))
-        elif not self._is_tidy:
+        elif is_settled and not self._is_tidy:
             self._is_tidy = True
             try:
                 await self._kill_others()
@@ -108,13 +124,12 @@ class RemoteStandby:
         self._created += 1
         name = f"{COORDINATOR}-{self._term}-{self._created}"
         self._is_tidy = False  # a call that fails may still create the actor
-        await in_own_thread(self._actors.make, name, node)
-        if self.ready is None:
-            self._starting = _Starting(name, node, self._renewal)
+        await in_own_thread(self._actors.make, name, node, not self.ready)
+        self._starting = _Starting(name, node, self._renewal)
 
     async def _kill_others(self) -> None:
         for name in await in_own_thread(self._actors.names):
-            kept = {one.actor for one in (self._own, self.ready, self._starting) if one is not None}
+            kept = {one.actor for one in (self._own, *self.ready, self._starting) if one is not None}
             if name.startswith(COORDINATOR) and name not in kept:
                 self._raised.pop(name, None)
                 await in_own_thread(self._actors.kill, await in_own_thread(self._actors.find, name))

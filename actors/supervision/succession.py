@@ -23,8 +23,8 @@ class StandbyActors(NamedTuple):
 
     find: Callable[[str], Any]
     """Returns the actor with the given name, or raises ValueError."""
-    make: Callable[[str, str], Any]
-    """Creates a coordinator actor with the given name on the given Ray node."""
+    make: Callable[[str, str, bool], Any]
+    """Creates a coordinator actor with the given name on the given Ray node. It reserves CPU if the flag is set."""
     kill: Callable[[Any], None]
     names: Callable[[], list[str]]
     """Returns the names of all the cluster's actors."""
@@ -32,8 +32,8 @@ class StandbyActors(NamedTuple):
     """Returns the ids of the Ray nodes on which a standby may run, best first."""
     may_create: Callable[[], bool]
     """Returns False while a new process would slow down the cluster's start or recovery."""
-    on_change: Callable[[Candidate | None], None]
-    """Called with the standby when it is ready, and with None when it is gone."""
+    on_change: Callable[[Sequence[Candidate]], None]
+    """Called with the standbys that are ready, whenever they change."""
 
 
 class Succession(Protocol):

@@ -150,7 +150,7 @@ class Coordinator:
         self._cold = cold
         self.environment: dict[str, object] = {}
         """Facts about the store, Ray and the web process, which the caller provides for the status document."""
-        self.process: Mapping[str, int | str] | None = None
+        self.process: Mapping[str, object] | None = None
         """The pids, hosts and restart counters of the coordinator and its standby process.
 
         Set by the actor that hosts the coordinator.

@@ -36,7 +36,7 @@ class StatusDocument:
         self._recoveries = recoveries
         self._placement = placement
 
-    def document(self, process: Mapping[str, int | str] | None, metrics_address: str) -> dict[str, object]:
+    def document(self, process: Mapping[str, object] | None, metrics_address: str) -> dict[str, object]:
         """Return the cluster status, with one row per process. The arguments describe the coordinator's own process."""
         shared = self._shared
         pairs = {

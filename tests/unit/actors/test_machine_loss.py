@@ -19,7 +19,7 @@ SETTINGS = {
 }
 STATUS = {
     "state": "serving",
-    "coordinator": {"host": "a", "standby_host": "b"},
+    "coordinator": {"host": "a", "standby_host": "b", "standby_hosts": ["b"]},
     "members": [
         {"layer": "connection_point", "host": "a"},
         {"layer": "connection_point", "host": "b"},

@@ -222,6 +222,21 @@ async def test_a_replaced_slice_is_ignored_at_once_then_refused_and_ends(config,
 
 
 @conversation
+async def test_one_of_two_standbys_takes_over_and_the_other_follows_it(config):
+    async with serving(config) as (cluster, first):
+        standbys = [Process(cluster, name) for name in ("second", "third")]
+        waiting = {asyncio.create_task(one.succession.follow(nothing)): one for one in standbys}
+        for term in (2, 3):
+            await until(lambda: sum(peer.layer == "operator" for peer in first.shell.lanes.links) == len(waiting))  # noqa: B023
+            await first.crash()
+            (won,), _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+            first = waiting.pop(won)
+            await first.lead()
+            assert (won.result(), first.term, first.exits) == (True, term, [])
+        assert await delivers(first)
+
+
+@conversation
 async def test_a_handover_waits_for_a_standby_on_another_machine(config):
     async with serving(config) as (cluster, first):
         actors = StandbyActors(str, None, None, list, lambda: ["node of second"], lambda: False, lambda _: None)

@@ -1,4 +1,6 @@
-"""The standby on another machine, with Ray and the store mocked: its placement, loss and replacement."""
+"""The standbys on other machines, with Ray and the store mocked: their placement, loss and replacement."""
+
+import pytest
 
 from actors.storage.lease import Candidate
 from actors.supervision.remote_standby import LOST_RENEWALS, START_RENEWALS, RemoteStandby
@@ -12,20 +14,24 @@ class World:
     """`actors` maps the names that Ray knows to their nodes. Standbys on `silent` nodes do not report."""
 
     def __init__(self):
-        self.actors = {"coordinator": "c", OWN.actor: "a", "matcher-0-3": "b"}
-        self.nodes, self.silent = ["b", "c"], {"c"}
+        self.actors = {"coordinator": "lost", OWN.actor: "a", "matcher-0-3": "b"}
+        self.nodes, self.silent = ["b", "c", "d"], {"lost"}
         self.is_confirmed = self.may_create = True
-        self.counters, self.reported = {}, []
+        self.counters, self.reported, self.reserving = {}, [], []
         actors = StandbyActors(
             find=str,
-            make=self.actors.__setitem__,
+            make=self.make,
             kill=self.actors.pop,
             names=lambda: list(self.actors),
             nodes=lambda: self.nodes,
             may_create=lambda: self.may_create,
-            on_change=lambda standby: self.reported.append(standby and standby.node),
+            on_change=lambda standbys: self.reported.append("".join(one.node for one in standbys)),
         )
         self.keeper = RemoteStandby(OWN, 2, actors, lambda: self.is_confirmed)
+
+    def make(self, name, node, reserves_cpu):
+        self.actors[name] = node
+        self.reserving.append(reserves_cpu)
 
     def standbys(self):
         return {name: node for name, node in self.actors.items() if name.startswith("coord") and name != OWN.actor}
@@ -41,52 +47,66 @@ class World:
 
 
 @conversation
-async def test_one_standby_is_created_and_the_predecessor_is_removed():
+async def test_two_standbys_are_created_of_which_one_reserves_cpu_and_the_predecessor_is_removed():
     world = World()
     await world.renew(10)
-    assert world.actors == {OWN.actor: "a", "matcher-0-3": "b", "coordinator-2-1": "b"}
-    assert world.reported == ["b"]
+    assert world.actors == {OWN.actor: "a", "matcher-0-3": "b", "coordinator-2-1": "b", "coordinator-2-2": "c"}
+    assert (world.reported, world.reserving) == (["b", "bc"], [True, False])
 
 
 @conversation
-async def test_a_silent_standby_is_replaced_elsewhere_while_ray_lists_its_node():
+async def test_a_silent_standby_is_replaced_elsewhere_while_ray_lists_its_node_and_the_other_stays_ready():
     world = World()
-    await world.renew(4)
-    world.silent = {"b"}
+    await world.renew(10)
+    world.silent.add("b")
     await world.renew(LOST_RENEWALS - 1)
-    assert world.reported == ["b"]
+    assert world.reported == ["b", "bc"]
     await world.renew(5)
-    assert (world.standbys(), world.reported) == ({"coordinator-2-2": "c"}, ["b", None, "c"])
+    assert world.standbys() == {"coordinator-2-2": "c", "coordinator-2-3": "d"}
+    assert world.reported == ["b", "bc", "c", "cd"]
 
 
 @conversation
 async def test_a_standby_leaves_a_machine_that_is_no_longer_allowed():
     world = World()
+    await world.renew(10)
+    world.nodes = ["c"]
     await world.renew(4)
-    world.nodes, world.silent = ["c"], set()
-    await world.renew(4)
-    assert (world.standbys(), world.reported) == ({"coordinator-2-2": "c"}, ["b", None, "c"])
+    assert (world.standbys(), world.reported[-1]) == ({"coordinator-2-2": "c"}, "c")
     world.nodes = []
     await world.renew(2)
-    assert (world.standbys(), world.keeper.ready) == ({}, None)
+    assert (world.standbys(), world.keeper.ready) == ({}, [])
 
 
 @conversation
 async def test_a_standby_that_never_reports_is_given_up():
     world = World()
-    world.nodes = ["c", "b"]
-    await world.renew(START_RENEWALS + 6)
-    assert (world.standbys(), world.reported) == ({"coordinator-2-2": "b"}, ["b"])
+    world.silent.add("b")
+    await world.renew(START_RENEWALS + 10)
+    assert (world.standbys(), world.reported) == ({"coordinator-2-2": "c", "coordinator-2-3": "d"}, ["c", "cd"])
+
+
+@pytest.mark.parametrize("may_create", [False, True])
+def test_a_new_coordinator_keeps_the_surviving_standby(may_create):
+    @conversation
+    async def story():
+        world = World()
+        world.actors["coordinator-1-2"] = "b"
+        world.nodes, world.may_create = ["b"], may_create
+        await world.keeper.step()
+        await world.renew(10)
+        assert (world.standbys(), world.reported, world.reserving) == ({"coordinator-1-2": "b"}, ["b"], [])
+
+    story()
 
 
 @conversation
-async def test_a_running_standby_is_adopted():
+async def test_surplus_standbys_that_ray_has_restarted_are_removed():
     world = World()
-    world.silent, world.may_create, world.is_confirmed = set(), False, False
-    await world.renew(2)
-    world.may_create = world.is_confirmed = True
-    await world.renew(2)
-    assert (world.standbys(), world.reported) == ({"coordinator": "c"}, ["c"])
+    await world.renew(10)
+    world.actors["coordinator-2-2"] = "b"
+    await world.renew(10)
+    assert sorted(world.standbys().values()) == ["b", "d"]
 
 
 @conversation
@@ -94,4 +114,4 @@ async def test_a_coordinator_that_may_be_deposed_creates_and_kills_nothing():
     world = World()
     world.is_confirmed = False
     await world.renew(10)
-    assert world.standbys() == {"coordinator": "c"}
+    assert world.standbys() == {"coordinator": "lost"}
