@@ -6,6 +6,7 @@ import atexit
 import gc
 import os
 import shutil
+import signal
 import sys
 import tempfile
 
@@ -50,9 +51,19 @@ def postgres_server():
 
 
 @pytest.fixture
-def store_url(postgres_server):
-    """The URL of an empty PostgreSQL database."""
-    return postgres_server.new_database()
+def store_url(postgres_server, request):
+    """The URL of an empty PostgreSQL database.
+
+    Writers wait for the store without a limit, so an alarm fails a test that would hang. The alarm repeats, because
+    the test's cleanup can wait too.
+    """
+    url = postgres_server.new_database()
+    before = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
+    is_quick = request.node.nodeid.startswith("tests/unit/") and not request.node.get_closest_marker("slow")
+    signal.setitimer(signal.ITIMER_REAL, 200 if is_quick else 3600, 5)
+    yield url
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    signal.signal(signal.SIGALRM, before)
 
 
 @pytest.fixture(scope="session")
