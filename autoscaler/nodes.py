@@ -63,6 +63,8 @@ class Fleet(msgspec.Struct, frozen=True):
     """The slices and coordinators."""
     spares: Callable[[int], int]
     """Returns how many spare processes the cluster keeps on a given number of nodes."""
+    silent: tuple[str, ...] = ()
+    """The ids of the lost nodes that Ray still lists. Ray would count their CPUs, and so not replace them."""
 
     @property
     def serving(self) -> list[Node]:
@@ -202,7 +204,7 @@ class NodePlanner:
         released = next((node for node in fleet.nodes if node.released), None)
         if released is not None:
             self._record("reclaim", f"{released.name} is needed again: {reason}")
-            return Demand(_keeping([*self._serving, released])), Reclaim(released.id)
+            return Demand(_keeping([*self._serving, released]), fleet.silent), Reclaim(released.id)
         if self._short_s is None or not self._acting:
             self._short_s = self._now_s
         waited_s = self._now_s - self._short_s
@@ -212,10 +214,11 @@ class NodePlanner:
         else:
             self._record("request", reason)
         # Drained nodes are counted, because only version 2 of Ray's autoscaler honours `Demand.without`.
-        return Demand(_capacity(fleet.nodes) + missing), None
+        return Demand(_capacity(fleet.nodes) + missing, fleet.silent), None
 
     def _holding(self, fleet: Fleet) -> Demand:
-        return Demand(_keeping(self._serving), tuple(sorted(node.id for node in fleet.nodes if node.drain)))
+        drained = sorted(node.id for node in fleet.nodes if node.drain)
+        return Demand(_keeping(self._serving), (*drained, *fleet.silent))
 
     def _shrink(self, signals: Signals, fleet: Fleet, decision: Decision | None) -> Release | Reclaim | None:
         leaving = next((node for node in fleet.nodes if node.released or node.drain == "draining"), None)

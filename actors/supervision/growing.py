@@ -87,7 +87,8 @@ class Growth:
                 released=progress["by_autoscaler"],
             )
             nodes.append(node)
-        return Fleet(tuple(nodes), self._machine.slices_wanted + self._coordinators, self._machine.spares_on)
+        silent = tuple(one.id for one in machines.workers() if one.is_silent)
+        return Fleet(tuple(nodes), self._machine.slices_wanted + self._coordinators, self._machine.spares_on, silent)
 
     def _capacity(self, machine: Machine) -> int:
         return int(machine.node.cpus / self._cpus + 1e-6)

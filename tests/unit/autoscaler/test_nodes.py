@@ -25,7 +25,7 @@ class Cloud:
         self.controller = Controller(Decider(made, Unknowing(), Foreseeing(), grow=True))
         self.planner = NodePlanner(reserve=reserve, window_s=WINDOW_S, settle_s=2)
         self.capacity, self.cores, self.fewest, self.most = capacity, cores, fewest, most
-        self.nodes, self.started = {}, 0
+        self.nodes, self.silent, self.started = {}, {}, 0
         for _ in range(nodes):
             self.add()
         self.matchers, self.load, self.now_s, self.booting_s = 1, 0.5, 0.0, 0
@@ -47,7 +47,7 @@ class Cloud:
 
     @property
     def fleet(self):
-        return Fleet(tuple(self.nodes.values()), self.matchers + OTHERS, self.spares)
+        return Fleet(tuple(self.nodes.values()), self.matchers + OTHERS, self.spares, tuple(self.silent))
 
     def run(self, seconds, load=None):
         self.load = self.load if load is None else load
@@ -58,7 +58,7 @@ class Cloud:
         return self
 
     def ray(self):
-        counted = [node for node in self.nodes.values() if node.id not in self.demand.without]
+        counted = [node for node in (self.nodes | self.silent).values() if node.id not in self.demand.without]
         short = self.demand.processes > sum(node.capacity for node in counted) and len(self.nodes) < self.most
         self.booting_s = self.booting_s + 1 if short else 0
         if self.booting_s == 5:
@@ -144,6 +144,12 @@ def test_with_a_store_any_one_node_can_be_lost():
     assert list(cloud.nodes) == ["n2", "n3"]
     assert len(cloud.run(60, load=2).nodes) == 3
     assert len(cloud.run(300, load=0.4).nodes) == 2
+
+
+def test_a_lost_node_that_ray_still_lists_is_replaced():
+    cloud = Cloud(reserve=True).run(200)
+    cloud.silent["n1"] = cloud.nodes.pop("n1")
+    assert list(cloud.run(200).nodes) == ["n2", "n3"]
 
 
 def test_growth_does_not_use_up_the_reserve():
