@@ -11,6 +11,7 @@ import urllib.request
 
 import pytest
 
+from actors.launch import prepare_environment
 from actors.startup.local_ray import without_dashboard
 from tests.live.processes import lives, parent, wait_for
 from tests.live.test_nodes import pytestmark as node_marks
@@ -55,18 +56,22 @@ def pids(status):
     return [status["coordinator"]["pid"], *(row["pid"] for row in status["members"])]
 
 
-def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request):  # noqa: F811
-    settings = {
+def settings_for(ray_cluster, store_url):
+    return {
         "name": "city",
         "data_directory": "data",
         "store": {"url": store_url},
-        "ray": {"address": raylets.address, "lane_host": "127.0.0.1"},
+        "ray": {"address": ray_cluster.address, "lane_host": "127.0.0.1"},
         "client_port": {"port": 0},
         "mqtt": {"enabled": False},
         "metrics": {"port": 0},
         "web": {"port": 0},
         "timing": {"role_lost_ms": 30_000},
     }
+
+
+def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request):  # noqa: F811
+    settings = settings_for(raylets, store_url)
     one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", settings)
     third = Machine(tmp_path / "third", settings)
 
@@ -123,3 +128,37 @@ def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request): 
     raylets.remove_node(victim, allow_graceful=False)
     assert "remaining processes" not in fourth.run("stop")[1]
     wait_for(lambda: not any(map(lives, running)), "processes were left behind")
+
+
+def test_the_second_standby_takes_over_when_the_coordinator_and_the_first_are_lost(store_url, tmp_path, request):
+    prepare_environment()
+    from ray.cluster_utils import Cluster
+
+    with without_dashboard():
+        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
+    request.addfinalizer(cluster.shutdown)
+    nodes = [cluster.add_node(num_cpus=1) for _ in range(3)]
+    settings = settings_for(cluster, store_url)
+    settings["ray"]["cpus_per_role"] = 0.1
+    machine = Machine(tmp_path / "machine", settings)
+    machine.run("up", "--detach")
+    wait_for(lambda: len(machine.status()["coordinator"].get("standby_hosts", [])) == 2, "a standby is missing")
+
+    first = machine.status()["coordinator"]
+    (survivor,) = [
+        node for node in nodes if raylet_of(node) not in (parent(first["pid"]), parent(first["standby_pid"]))
+    ]
+    for pid in (first["standby_pid"], first["pid"]):
+        os.kill(pid, signal.SIGSTOP)  # Ray does not restart a suspended process
+
+    def has_taken_over():
+        status = machine.status()
+        return status.get("state") == "serving" and parent(status["coordinator"]["pid"]) == raylet_of(survivor)
+
+    try:
+        wait_for(has_taken_over, "the second standby has not taken over")
+        wait_for(lambda: not lives(first["pid"]) and not lives(first["standby_pid"]), "the hung processes remain")
+        machine.run("stop")
+    finally:
+        for pid in filter(lives, (first["standby_pid"], first["pid"])):
+            os.kill(pid, signal.SIGKILL)
