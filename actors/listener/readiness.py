@@ -99,7 +99,7 @@ class Readiness:
                     self._pending.pop(limit, None)
 
     async def _answer(self, accepted: socket.socket) -> None:
-        if await self._proxies.header_of(accepted, is_expected=False) is None:
+        if await self._proxies.header_of(accepted, is_required=False) is None:
             return
         loop, request = asyncio.get_running_loop(), b""
         while b"\n\r\n" not in request and b"\n\n" not in request:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import socket
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +21,7 @@ from cluster.client.tls import ALPN, TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.loopback import is_loopback
+from cluster.wire.proxy_header import NO_ADDRESS, is_listed
 
 CONNECT_S = 5.0
 
@@ -101,7 +103,8 @@ def local_client(
                 return await _open_tls(config, config.client_port.tls, factory, host, port)
             if password is not None and not is_loopback(host):
                 raise ConnectionRefusedError(f"the secret of {user} would go to {host} in clear")
-            transport, _ = await asyncio.get_running_loop().create_connection(factory, host, port)
+            connected = await _open_socket(config, host, port)
+            transport, _ = await asyncio.get_running_loop().create_connection(factory, sock=connected)
             return transport
 
         return connector
@@ -127,6 +130,16 @@ async def _any_address(config: Config) -> str:
     return random.choice(addresses)
 
 
+async def _open_socket(config: Config, host: str, port: int) -> socket.socket:
+    """Connect to a connection point, and send a PROXY header if this end's address is in `client_port.proxies`."""
+    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+    with contextlib.closing(transport):
+        if is_listed(transport.get_extra_info("sockname")[0], config.client_port.proxies):
+            transport.write(NO_ADDRESS)  # written at once, because the socket's buffer is empty
+        connected: socket.socket = transport.get_extra_info("socket").dup()
+    return connected
+
+
 async def _open_tls(
     config: Config, files: TlsFiles, factory: Callable[[], asyncio.Protocol], host: str, port: int
 ) -> asyncio.Transport:
@@ -150,8 +163,9 @@ async def _open_tls(
     context.set_alpn_protocols([ALPN])
     loop = asyncio.get_running_loop()
     for name in dict.fromkeys([*names, host]):  # another machine may have a different certificate at the same path
+        connected = await _open_socket(config, host, port)
         try:
-            transport, _ = await loop.create_connection(factory, host, port, ssl=context, server_hostname=name)
+            transport, _ = await loop.create_connection(factory, sock=connected, ssl=context, server_hostname=name)
         except ssl.SSLCertVerificationError as error:
             reason = error.verify_message.rstrip(".")
         except ssl.SSLError as error:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import ipaddress
 import struct
+from collections.abc import Iterable
+from functools import cache, partial
 from typing import NamedTuple
 
 from cluster.errors import CodecError
@@ -18,6 +20,8 @@ HEADER_BYTES = 4096
 """Maximum size of a version 2 header. The addresses take at most 52 bytes, and optional fields the rest."""
 UNLISTED = "a PROXY header, but the sender is not listed in client_port.proxies"
 """The reason logged for a header that the connection point does not trust."""
+NO_ADDRESS = TEXT + b"UNKNOWN\r\n"
+"""The header of a connection that is made on nobody's behalf."""
 
 _FIXED = struct.Struct("!12sBBH")
 _LOCAL, _PROXY = 0x20, 0x21
@@ -25,6 +29,7 @@ _ADDRESS_BYTES = {0x11: 4, 0x21: 16}
 """The size of one address, for TCP over IPv4 and over IPv6."""
 _WITHOUT_ADDRESS = (0x00, 0x31)
 """An unspecified protocol, and a Unix stream socket."""
+_network = cache(partial(ipaddress.ip_network, strict=False))
 
 
 class ProxyHeader(NamedTuple):
@@ -34,6 +39,11 @@ class ProxyHeader(NamedTuple):
     """The client's IP address; "" if the proxy names none, as in its own health checks."""
     destination: str = ""
     """The IP address that the client has connected to."""
+
+
+def is_listed(address: str, proxies: Iterable[str]) -> bool:
+    """Return whether an IP address is among the addresses and networks of `client_port.proxies`."""
+    return any(ipaddress.ip_address(address) in _network(one) for one in proxies)
 
 
 def begins_header(data: bytes | memoryview) -> bool:

@@ -15,6 +15,8 @@ from websockets.asyncio.client import connect as connect_web
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import WebRules
+from actors.listener.proxies import MISSING
+from actors.web import connecting
 from cluster.client import connect
 from cluster.config import ClientPort
 from cluster.errors import CodecError
@@ -23,7 +25,7 @@ from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
 from cluster.wire.codec import encode_frame
 from cluster.wire.proxy_header import BINARY, UNLISTED, ProxyHeader, parse_header
-from tests.unit.actors.listener.one_address import MACHINES, haproxy, shared_cluster, until, unused_ports
+from tests.unit.actors.listener.one_address import MACHINES, ask_ready, haproxy, shared_cluster, until, unused_ports
 from tests.unit.actors.listener.test_mqtt_listeners import files_of, trusting
 from tests.unit.actors.listener.test_shared_port import SECRET, USERS, durable_hello, leave_session
 from tests.unit.actors.runtime.test_shells import LOOPBACK, sockets
@@ -147,12 +149,22 @@ async def test_the_client_gets_the_address_in_the_header_and_keeps_its_bytes(chu
 
 
 @conversation
-async def test_a_listed_address_without_a_header_is_served_and_logged_once(caplog):
+async def test_a_listed_address_without_a_header_is_refused():
     async with mqtt_port([LOOPBACK]) as (port, events):
         await send(port, b"data")
-        await send(port, b"data")
-        assert [one.address for one in events if isinstance(one, ClientConnected)] == [LOOPBACK] * 2
-    assert caplog.text.count("sent no PROXY header") == 1
+        assert events == [HandshakeFailed(LOOPBACK, MISSING)]
+
+
+@pytest.mark.parametrize(("has_tls", "proxy"), [(False, "127.0.0.0/8"), (True, LOOPBACK), (False, BALANCER)])
+@conversation
+async def test_the_web_process_and_health_checks_connect_from_any_address(has_tls, proxy, tmp_path, monkeypatch):
+    port = {"proxies": [proxy], "tls": files_of(Authority(tmp_path), "server") if has_tls else None}
+    async with shared_cluster(1, port=port) as cluster:
+        monkeypatch.setattr(connecting, "read_run_file", lambda _: None)
+        monkeypatch.setattr(connecting, "read_status", lambda _: cluster.admin.status())
+        async with connecting.local_client(cluster.config):
+            assert cluster.addresses() == {LOOPBACK}
+        assert await ask_ready(cluster.config.client_port.ready_port) == (200, "ready")
 
 
 @conversation
@@ -253,14 +265,17 @@ async def test_clients_behind_haproxy_lose_nothing_when_connection_points_leave_
 
 @conversation
 async def test_failed_logins_and_forwarded_clients_have_the_address_in_the_header(caplog):
+    balancer = "127.0.0.77"
     async with (
-        shared_cluster(apart=True, port={"proxies": [LOOPBACK]}) as cluster,
+        shared_cluster(apart=True, port={"proxies": [balancer]}) as cluster,
         contextlib.AsyncExitStack() as stack,
     ):
         await cluster.set_users(USERS)
         await leave_session(cluster, 0, client_id="ann/lab", user="ann", password=SECRET)
         for password in (SECRET, "wrong"):
-            _, writer = await asyncio.open_connection(MACHINES[1], cluster.config.client_port.port)
+            _, writer = await asyncio.open_connection(
+                MACHINES[1], cluster.config.client_port.port, local_addr=(balancer, 0)
+            )
             stack.callback(writer.close)
             writer.write(binary() + encode_frame(durable_hello("/lab", user="ann", password=password)))
         await until(lambda: f"login refused: user 'ann' from {CLIENT}" in caplog.text)
