@@ -34,7 +34,7 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.outcomes import Ended, Moving
 from cluster.client.core.protocol import ClientProtocol, Durable
 from cluster.client.core.publishing import Offer
-from cluster.config import Config, Layers, Timing, Transitions
+from cluster.config import ClientPort, Config, Layers, Timing, Transitions
 from cluster.connection_point import machine as connection_point
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import DurableSession, NotifyBatch
@@ -230,9 +230,12 @@ class Publisher(Someone):
 
 
 class World:
-    """The simulated cluster, network and clients. `run` executes one seed."""
+    """The simulated cluster, network and clients. `run` executes one seed.
 
-    def __init__(self, seed: int) -> None:
+    With `shared` ports, durable clients are forwarded instead of redirected, and all clients are pinged often.
+    """
+
+    def __init__(self, seed: int, *, shared: bool = False) -> None:
         self.rng = random.Random(seed)
         layers = Layers(
             connection_points=2,
@@ -246,7 +249,8 @@ class World:
         self.wires: dict[int, Wire] = {}
         self.now_ms = 1000
         self.disks = self.rng.choice([0.02, 0.2, 1.0])  # relative disk speed
-        config = Config(layers=layers, timing=TIMING, transitions=TRANSITIONS)
+        timing = msgspec.structs.replace(TIMING, client_ping_ms=200) if shared else TIMING
+        config = Config(layers=layers, client_port=ClientPort(shared=shared), timing=timing, transitions=TRANSITIONS)
         self.durable = config.durable
         self.aged = False  # whether the per-publisher marks of moved sessions have expired
         self.assembly = Assembly(config, self._output)
@@ -522,6 +526,11 @@ def test_a_random_history(seed: int) -> None:
     World(seed).run()
 
 
+@pytest.mark.parametrize("seed", seeds(5, SEEDS))
+def test_a_random_history_with_shared_ports(seed: int) -> None:
+    World(seed, shared=True).run()
+
+
 def test_the_histories_have_what_they_are_about() -> None:
     crashes: Counter[str] = Counter()
     doubles = given = crashed_giving = moved = aged = 0
@@ -608,11 +617,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Run seeds of the durable world, and list those that fail.")
     parser.add_argument("--seeds", type=int, default=100, help="how many")
     parser.add_argument("--first", type=int, default=SEEDS, help="the first one")
+    parser.add_argument("--shared", action="store_true", help="share the ports, so that clients are forwarded")
     arguments = parser.parse_args()
     failed = 0
     for seed in range(arguments.first, arguments.first + arguments.seeds):
         try:
-            World(seed).run()
+            World(seed, shared=arguments.shared).run()
         except AssertionError as error:
             failed += 1
             print(f"seed {seed}: {error}", flush=True)
