@@ -49,7 +49,7 @@ DATA_FILE = "coordinator.db"
 """A file present in every data directory, used to recognise one."""
 USERS_FILE = "users.yaml"
 SHARED_PORT_PING_MS = 750
-"""The default ping interval with shared ports, at which an SDK client detects a lost machine within 3 s."""
+"""The default ping interval with shared ports on several machines. An SDK client then detects a lost one within 3 s."""
 ALL_INTERFACES = "*"
 """The host that stands for all IPv4 and IPv6 addresses."""
 
@@ -522,7 +522,7 @@ class Timing(Settings, frozen=True):
 
     client_heartbeat_ms: A client that is silent for three of these intervals is disconnected.
     client_ping_ms: Interval between pings to an SDK client, which reconnects after three to four intervals of silence.
-    It is at most `client_heartbeat_ms`. null uses that value, or 750 with `client_port.shared`.
+    It is at most `client_heartbeat_ms`. null uses that value, or 750 with shared ports and `ray.address`.
     role_heartbeat_ms: Interval between a process's heartbeats to the coordinator.
     role_lost_ms: A process that sends no heartbeat for this long is replaced. With `store.url`, the limit is at least
     `machine_lost_ms`.
@@ -760,7 +760,8 @@ class Config(Settings, frozen=True):
     def client_ping_ms(self) -> int:
         """The effective interval between pings to an SDK client."""
         longest_ms = self.timing.client_heartbeat_ms
-        default_ms = SHARED_PORT_PING_MS if self.client_port.is_shared else longest_ms
+        can_fail_over = self.client_port.is_shared and self.ray.address is not None
+        default_ms = SHARED_PORT_PING_MS if can_fail_over else longest_ms
         return min(self.timing.client_ping_ms or default_ms, longest_ms)
 
     @property

@@ -270,7 +270,7 @@ class ConnectionPoint:
         parts.authentication.tick()
         parts.login.tick()
         parts.availability.update()
-        self._forwarded.check_view()
+        self._forwarded.tick(now_ms - former_ms)
         parts.takeovers.step()
         parts.connections.check(former_ms)
         parts.durable_sessions.tick()

@@ -57,7 +57,9 @@ class Connections:
         self._limits = config.client_limits
         self._flow = config.flow
         self._timing = config.timing
-        self._ping_ms = config.client_ping_ms
+        self.ping_ms = config.client_ping_ms
+        self.silence_ms = 3 * config.timing.client_heartbeat_ms
+        """How long a client, or the connection point to which a client is forwarded, may be silent."""
         self._clock = clock
         self._table = table
         self._out = out
@@ -68,7 +70,7 @@ class Connections:
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
         """Connections that are not authenticated yet, oldest first."""
-        self._sweep = Sweep(self._table.connections, min(PASS_MS, self._ping_ms))
+        self._sweep = Sweep(self._table.connections, min(PASS_MS, self.ping_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
         self._mqtt_login_ms = mqtt_limits(config).login_ms
@@ -236,7 +238,8 @@ class Connections:
         limits = self._limits
         self.refusal_log.tick()
         for connection in self._sweep.batch(now_ms - former_ms):
-            pings = now_ms // self._ping_ms != connection.checked_ms // self._ping_ms
+            ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else heartbeat_ms
+            pings = now_ms // ping_ms != connection.checked_ms // ping_ms
             connection.checked_ms = now_ms
             session = connection.session
             login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms
@@ -244,7 +247,7 @@ class Connections:
             if connection.ends_ms is not None and now_ms >= connection.ends_ms:
                 bye = Bye("expired", "the login has ended, as its token said")
             elif connection.full_ms is not None:
-                if now_ms - connection.full_ms > 3 * heartbeat_ms:
+                if now_ms - connection.full_ms > self.silence_ms:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
             elif connection.paused or connection.ended:
                 pass  # the socket is not being read, so silence means nothing
@@ -253,7 +256,7 @@ class Connections:
             elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
                 bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
             elif (
-                session is not None and not connection.is_translated and now_ms - connection.heard_ms > 3 * heartbeat_ms
+                session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms
             ):
                 bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
             elif session is not None and session.holds:

@@ -26,6 +26,9 @@ class ClientEndpoint(ABC):
 
     __slots__ = ()
 
+    is_pinged_often = False
+    """Whether the client is pinged every `timing.client_ping_ms`, instead of every `timing.client_heartbeat_ms`."""
+
     @abstractmethod
     def send(self, frame: ServerFrame) -> None:
         """Send a frame to the client. Do not modify it: frames for different clients may share their data."""

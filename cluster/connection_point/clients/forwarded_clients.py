@@ -7,11 +7,14 @@ home authenticates the client again, and treats it like any other client, under 
 Backpressure works as on a socket. The home acknowledges an SDK client's bytes only while it would read that client's
 socket, and the forwarder stops reading at WINDOW_BYTES unacknowledged bytes. The forwarder also reports when the client
 stops reading. An MQTT client needs neither, because the forwarder makes its frames and keeps them within its credit.
+
+The forwarder also sends an SDK client's frequent pings. From the home, each would occupy three processes, and none
+would arrive during a recovery, so that the client would reconnect. The home pings only at the heartbeat interval.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import msgspec
@@ -19,13 +22,14 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import ClientEndpoint
+from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.records import Connection
 from cluster.connection_point.state.membership import Membership
 from cluster.messages import CONNECTION_POINT, FromClient, Peer, ToClient
 from cluster.view import View
 from cluster.wire.codec import encode_frame
-from cluster.wire.frames import ClientFrame, ServerFrame
+from cluster.wire.frames import ClientFrame, Ping, ServerFrame
 
 WINDOW_BYTES = 512 << 10
 """Maximum bytes of one SDK client that its home has not acknowledged, apart from the last read of the socket."""
@@ -67,6 +71,9 @@ class ForwardedClients:
         """Clients forwarded to this connection point, by the sender's slot and its connection number."""
         self.homes: dict[int, HomeChannel] = {}
         """The links of the clients that this connection point forwards, by connection number."""
+        self.timers: dict[int, Callable[[], None]] = {}
+        """For each SDK client in `homes`, the function to call once per ping interval."""
+        self._sweep = Sweep(self.timers, min(PASS_MS, connections.ping_ms))
         channel.on_restart.append(self._disconnect_all)
 
     def serve(self) -> None:
@@ -80,7 +87,12 @@ class ForwardedClients:
         for home in list(self.homes.values()):
             home.client.move(addresses)
 
-    def check_view(self) -> None:
+    def tick(self, elapsed_ms: int) -> None:
+        self._check_view()
+        for timer in self._sweep.batch(elapsed_ms):
+            timer()
+
+    def _check_view(self) -> None:
         """End the forwarded connections whose other connection point has been replaced or removed."""
         view, planned = self._membership.view, self._membership.next
         if view is self._checked or view is None:
@@ -182,6 +194,7 @@ class ForwardedSdkEndpoint(ForwardedEndpoint):
     """The endpoint, at the connection point that stores the session, of an SDK client connected elsewhere."""
 
     IS_MQTT = False
+    is_pinged_often = True
     _unacknowledged = 0
 
     def submit(self, message: FromClient, turns: Turns) -> None:
@@ -190,6 +203,8 @@ class ForwardedSdkEndpoint(ForwardedEndpoint):
         self.set_paused(self.connection.paused)
 
     def send(self, frame: ServerFrame) -> None:
+        if type(frame) is Ping:
+            self.is_pinged_often = False  # the forwarder takes over after the first Ping
         self._relay(encode_frame(frame))
 
     def set_paused(self, paused: bool) -> None:
@@ -228,3 +243,4 @@ class HomeChannel:
 
     def close(self) -> None:
         self._owner.homes.pop(self.client.connection.number, None)
+        self._owner.timers.pop(self.client.connection.number, None)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import SocketEndpoint
-from cluster.connection_point.clients.forwarded_clients import WINDOW_BYTES, ForwardedClients, HomeChannel
+from cluster.connection_point.clients.forwarded_clients import HOME_LOST, WINDOW_BYTES, ForwardedClients, HomeChannel
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.errors import CodecError
 from cluster.messages import ClientConnected, CloseClient, PauseClient, ResumeClient, SendClient, ToClient
-from cluster.wire.codec import FrameReader, FrameTooLargeError, encode_frame
-from cluster.wire.frames import Bye, ServerFrame, Welcome
+from cluster.wire.codec import FrameReader, FrameTooLargeError, decode_client_frame, encode_frame
+from cluster.wire.frames import Bye, Ping, Pong, ServerFrame, Welcome
 from cluster.wire.proxy_header import UNLISTED, begins_header
 
 FRAMES_PER_US = 2
@@ -20,10 +21,15 @@ TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
 
 They are compared with the low 16 bits of what would be the frame size.
 """
+PING = encode_frame(Ping())
+PONG_BYTES = 16
+"""The size of the longest msgpack encoding of a Pong frame."""
 
 
 class SdkEndpoint(SocketEndpoint):
     """Splits a socket's bytes into frames, and encodes the frames for it."""
+
+    is_pinged_often = True
 
     def __init__(
         self, event: ClientConnected, clock: Clock, out: Output, connections: Connections, turns: Turns
@@ -92,6 +98,12 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         """The encoded login frame, which the home needs. It has the password, so it is cleared after the login."""
         self._home: HomeChannel | None = None
         self._unacknowledged = 0
+        self._home_heard_ms = self._written_ms = 0
+        self._pings: bytearray | None = None
+        """For each unanswered Ping, oldest first, whether the home sent it.
+
+        None until the home's first Ping, because a Ping must not interrupt the home's reply to the login.
+        """
 
     def received(self, data: bytes) -> None:
         if self._home is None:
@@ -103,6 +115,8 @@ class ForwardingSdkEndpoint(SdkEndpoint):
             self._log(str(error))
             self._end(Bye("too_large", str(error)))
             return
+        if self._pings:
+            bodies = [body for body in bodies if not self._pings or not _is_pong(body) or self._pings.pop(0)]
         self._forward(self._home, bodies)
 
     def _submit(self, bodies: list[bytes]) -> None:
@@ -144,6 +158,8 @@ class ForwardingSdkEndpoint(SdkEndpoint):
             super().close()
             return
         self._home = HomeChannel(self._forwarded, self, connection.home)
+        self._home_heard_ms = self._clock.now_ms
+        self._forwarded.timers[self._number] = self._tick
         self._reader.limit = self._connections.frame_bytes
         self.set_paused(False)
         self._count_unacknowledged(self._home.send([hello], opens=True))
@@ -151,11 +167,32 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         self._forward(self._home, [body for body in backlog if isinstance(body, bytes)])
 
     def received_from_home(self, message: ToClient) -> None:
-        if message.data:
-            self._out.append(SendClient(self._number, message.data))
+        self._home_heard_ms = self._clock.now_ms
+        if message.data == PING:
+            self._ping(is_from_home=True)
+        elif message.data:
+            self._write(message.data)
         self._count_unacknowledged(-message.taken)
         if message.ended:
             self._close_socket()
+
+    def _tick(self) -> None:
+        """Disconnect the client if its home is silent. Otherwise ping it, unless it got data in this interval."""
+        now_ms, ping_ms = self._clock.now_ms, self._connections.ping_ms
+        self._home_heard_ms = self._home_heard_ms or now_ms  # the clock is 0 before the first Tick
+        if now_ms - self._home_heard_ms > self._connections.silence_ms:
+            self.lose_home(HOME_LOST)
+        elif self._pings is not None and now_ms // ping_ms != self._written_ms // ping_ms:
+            self._ping(is_from_home=False)
+
+    def _ping(self, *, is_from_home: bool) -> None:
+        self._pings = self._pings or bytearray()
+        self._pings.append(is_from_home)
+        self._write(PING)
+
+    def _write(self, data: bytes) -> None:
+        self._written_ms = self._clock.now_ms
+        self._out.append(SendClient(self._number, data))
 
     def lose_home(self, reason: str) -> None:
         self._log(reason)
@@ -180,3 +217,10 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         assert self._home is not None, "the client is not forwarded"
         self._home.close()
         super().close()
+
+
+def _is_pong(body: bytes) -> bool:
+    try:
+        return len(body) <= PONG_BYTES and type(decode_client_frame(body)) is Pong
+    except CodecError:
+        return False  # the home refuses the frame

@@ -207,6 +207,13 @@ def test_wrong_settings_are_refused(document, message):
         config_from(document)
 
 
+@pytest.mark.parametrize(
+    ("shared", "ray", "ping_ms"), [(True, "auto", 750), (True, None, 10_000), (False, "auto", 10_000)]
+)
+def test_sdk_clients_are_pinged_often_only_if_another_machine_can_serve_them(shared, ray, ping_ms):
+    assert config_from({"client_port": {"shared": shared}, "ray": {"address": ray}}).client_ping_ms == ping_ms
+
+
 @conversation
 async def test_a_forwarded_client_keeps_its_session_its_permission_and_its_address():
     login = {"client_id": "ann/lab", "user": "ann", "password": SECRET}
@@ -294,7 +301,7 @@ async def test_a_leaving_connection_point_names_only_the_advertised_address():
         plain = await Wire().open(cluster, 1, Hello(VERSION, "plain", 1, 100))
         through, into = [await Wire().open(cluster, 1 - k, durable_hello(f"at-{k}")) for k in (0, 1)]
         for wire in (plain, through, into):
-            assert (await wire.next()).heartbeat_ms == 750
+            assert isinstance(await wire.next(), Welcome)
         scaling = asyncio.create_task(cluster.admin.scale(connection_points=1))
         assert await plain.next() == Move([advertised])
         ports = cluster.config.client_port
