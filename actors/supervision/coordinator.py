@@ -149,7 +149,9 @@ class CoordinatorActor:
             raise
 
     def _make_standby(self, name: str, node: str, reserves_cpu: bool) -> Any:
-        options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node)
+        # Ray ignores the preferred node of an actor that reserves nothing, so such a standby is bound to its node.
+        only = "" if reserves_cpu else node
+        options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node, on=only)
         if not reserves_cpu:
             options["num_cpus"] = 0
         return ray.remote(CoordinatorActor).options(**options).remote(*self._arguments)
