@@ -38,10 +38,10 @@ data:
     ray:
       address: auto
       grow: true
-      cpus_per_role: 0.25                     # 16 processes fit on a worker, including the spares
+      cpus_per_role: 0.4                      # 10 processes fit on a worker, so the cluster needs three workers
       spares: 1
 
-    # output:                                 # add the S3 credentials to the workers' environment
+    # output:                                 # the head and the workers need the S3 credentials
     #   path: s3://city/matched
   autoscaler.yaml: |
     apiVersion: kittiwake/v1

@@ -1,5 +1,6 @@
-# `kubectl drain` leaves two workers ready for clients. Kubernetes cannot count the replicas of a RayCluster, so the
-# budget must be a number in minAvailable; maxUnavailable and percentages do not work.
+# Makes `kubectl drain` leave two workers ready for clients.
+# Kubernetes cannot count the replicas of a RayCluster, so the budget must be a number in minAvailable. Percentages and
+# maxUnavailable do not work.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

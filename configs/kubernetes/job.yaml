@@ -1,5 +1,6 @@
-# Starts Kittiwake on the Ray cluster, and ends once it serves. The Job is retried until the head is up and a user
-# exists. `kittiwake up` must run on a Ray node, so the Job submits the command to the head.
+# A Job that starts Kittiwake on the Ray cluster, and ends once it serves.
+# The Job is retried until the head is up and a user exists. `kittiwake up` must run on a Ray node, so the Job submits
+# the command to the head.
 apiVersion: batch/v1
 kind: Job
 metadata:

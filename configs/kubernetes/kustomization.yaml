@@ -1,4 +1,5 @@
-# `kubectl apply -k configs/kubernetes` creates everything but the Secrets. See docs/how-to/kubernetes.md.
+# The manifests for `kubectl apply -k`, which create everything but the Secrets.
+# See docs/how-to/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -17,6 +17,9 @@ spec:
   autoscalerOptions:
     version: v2
     idleTimeoutSeconds: 60
+    securityContext: &container-security
+      allowPrivilegeEscalation: false
+      capabilities: {drop: [ALL]}
   headGroupSpec:
     rayStartParams:
       num-cpus: "0"                   # no slices, so that the loss of the head interrupts no traffic
@@ -29,9 +32,10 @@ spec:
         containers:
           - name: ray-head
             image: &image registry.example/kittiwake:0.4.0
-            securityContext: &container-security
-              allowPrivilegeEscalation: false
-              capabilities: {drop: [ALL]}
+            securityContext: *container-security
+            env:
+              - name: RAY_health_check_failure_threshold   # a head that is cut off must not declare all workers dead
+                value: "28800"
             resources:
               requests: {cpu: "1", memory: 4Gi}
               limits: {memory: 4Gi}

@@ -15,9 +15,14 @@ import pytest
 import yaml
 
 from actors.cli import main
+from autoscaler.decision import Decision
+from autoscaler.inputs.signals import NodeSignals
+from autoscaler.nodes import Fleet, Node, NodePlanner
 from autoscaler.policy_file import load_policy
 from cluster.config import load_config
+from cluster.coordinator.machine import Coordinator
 from tests.manual import ROOT, page
+from tests.unit.autoscaling import seen
 
 FOLDER = ROOT / "configs" / "kubernetes"
 CONTAINERFILE = ROOT / "configs" / "Containerfile"
@@ -103,6 +108,34 @@ def test_the_ports_and_files_of_the_configuration_exist_in_the_pods(config, tmp_
 def test_the_policy_keeps_enough_ready_workers_for_the_disruption_budget(config):
     fewest = load_policy(config.autoscaler).layers.connection_point.min_replicas
     assert MANIFESTS["PodDisruptionBudget"]["spec"]["minAvailable"] < min(fewest, WORKERS["minReplicas"])
+
+
+def test_the_pods_have_the_settings_of_ray_env():
+    def environment(pod):
+        image = dict(re.findall(r"(RAY_\w+)=(\S+)", CONTAINERFILE.read_text()))
+        own = {one["name"]: one.get("value") for one in pod["containers"][0].get("env", [])}
+        return image | own | {"RAY_AUTH_MODE": RAY["authOptions"]["mode"]}
+
+    wanted = dict(re.findall(r"^(\w+)=(\S+)", (ROOT / "configs" / "ray.env").read_text(), re.MULTILINE))
+    only_head = {"RAY_health_check_failure_threshold"}
+    only_workers = {"RAY_gcs_rpc_server_reconnect_timeout_s"}  # KubeRay replaces a head that gives up
+    assert {key for key, _ in wanted.items() - environment(HEAD_POD).items()} == only_workers
+    assert {key for key, _ in wanted.items() - environment(WORKER_POD).items()} == only_head
+
+
+def test_the_autoscaler_wants_exactly_the_workers_that_kuberay_always_keeps(config):
+    """Otherwise an idle cluster would drain a worker that KubeRay does not remove, or request another one."""
+    capacity = int(int(WORKERS["rayStartParams"]["num-cpus"]) / config.ray.cpus_per_role + 1e-6)
+    assert capacity > config.layers.slices  # the cluster can start on the first worker that joins
+    coordinator = Coordinator(config)
+    coordinator.start()
+    nodes = tuple(Node(id=f"n{one}", name=f"n{one}", capacity=capacity) for one in range(WORKERS["minReplicas"]))
+    fleet = Fleet(nodes, config.layers.slices + 2, coordinator.spares_on)
+    planner = NodePlanner(reserve=True, window_s=0, settle_s=0)
+    idle = seen(cores=12, nodes=(NodeSignals(host="n0", cores=4, busy=0),))
+    planner.tick(0, idle, fleet, Decision(at_s=0, epoch=1), acting=True)
+    assert [one.action for one in planner.decisions] == ["keep"]
+    assert planner.placeable(fleet)
 
 
 def test_the_page_names_every_secret():
