@@ -261,7 +261,9 @@ class NodePlanner:
         if not signals.nodes:
             return "the load of the nodes is unknown"
         busy = sum(one.busy or 0.0 for one in signals.nodes)
-        cores = (signals.cores or 0.0) * _capacity(others) / _capacity(self._serving)
+        # In a container, the load is measured on all cores of the host, which has more than Ray knows of.
+        total = max(signals.cores or 0.0, sum(one.cores for one in signals.nodes))
+        cores = total * _capacity(others) / _capacity(self._serving)
         if busy > CORES_AFTER_RELEASE * cores:
             return f"without {node.name}, {busy:.3g} of {cores:.3g} cores would be busy"
         return ""

@@ -22,6 +22,8 @@ from cluster.messages import Answer
 
 FOREIGN_S = 30.0
 """How long a reservation must last to count as another program's. Ray lists a starting process only after a delay."""
+REPEAT_S = 60.0
+"""The interval at which an unchanged request is repeated. Ray's head keeps the request only in memory."""
 WITHDRAW_S = 5.0
 """How long a stopping cluster waits for Ray to confirm that the request for nodes is withdrawn."""
 
@@ -62,6 +64,7 @@ class Growth:
         self._unexplained: dict[str, deque[int]] = {}
         """Each node's recent counts of reservations that belong to none of the cluster's live processes."""
         self._sent: Demand | None = None
+        self._sent_s = 0.0
         self._sending: asyncio.Task[None] | None = None
         self.trouble = ""
         """Why the last request did not reach Ray, or an empty string."""
@@ -124,7 +127,9 @@ class Growth:
         last = planner.decisions[-1]
         if last is not before and last.action not in ("keep", "releasing"):
             log.warning("the autoscaler, on nodes: %s%s: %s", last.action, " (advised)" * last.advised, last.reason)
-        if planner.demand not in (None, self._sent) and (self._sending is None or self._sending.done()):
+        is_due = planner.demand != self._sent or now_s - self._sent_s > REPEAT_S
+        if planner.demand is not None and is_due and (self._sending is None or self._sending.done()):
+            self._sent_s = now_s
             self._sending = asyncio.get_running_loop().create_task(self._send())
 
     async def _send(self) -> None:

@@ -234,6 +234,8 @@ class Drains:
             return "the slices to stop"
         if machine.node.is_local:
             return "a standby coordinator on another machine to take over"
+        if machine.is_silent:
+            return ""  # Ray may list the processes of a lost machine for a day
         if self.actors is None:
             return "Ray's list of processes"
         return "the spare and standby processes to stop" if self.actors.get(machine.id) else ""

@@ -7,6 +7,7 @@ import pytest
 
 from autoscaler.controller import Controller
 from autoscaler.decider import Decider
+from autoscaler.decision import Decision
 from autoscaler.explain import document, nodes_document, text_of
 from autoscaler.inputs.signals import NodeSignals
 from autoscaler.nodes import RAY_TIMEOUT_S, Demand, Fleet, Node, NodePlanner, Reclaim, Release
@@ -225,3 +226,11 @@ def test_the_number_of_nodes_settles_under_a_steady_load(seed):
     settled = len(cloud.instructions)
     assert cloud.run(3 * WINDOW_S).instructions[settled:] == []
     assert (len(cloud.nodes) - shape["reserve"]) * shape["capacity"] >= cloud.matchers + OTHERS
+
+
+def test_the_load_of_a_pods_host_is_compared_with_the_cores_of_that_host():
+    """Ray knows the pod's 4 CPUs, but the measured load is that of all 32 cores of the Kubernetes node."""
+    planner = NodePlanner(reserve=False, window_s=0, settle_s=0)
+    fleet = Fleet(tuple(Node(id=name, name=name, capacity=10) for name in "ab"), 5, lambda nodes: 0)
+    signals = seen(cores=8, nodes=tuple(NodeSignals(host=name, cores=32, busy=3) for name in "ab"))
+    assert Release("a") in planner.tick(0, signals, fleet, Decision(at_s=0, epoch=1), acting=True)

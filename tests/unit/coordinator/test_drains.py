@@ -21,6 +21,7 @@ from autoscaler.inputs.signals import NodeSignals
 from autoscaler.nodes import Demand
 from cluster.config import Config, Layers, RaySettings, StoreSettings, Transitions
 from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.waves import Waves
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Send, Spawn, Tick, Witnesses
 from cluster.testing import LocalCluster
@@ -30,16 +31,17 @@ from tests.unit.conversation import conversation
 
 SIZES = {"connection_point": 3, "access_point": 2, "matcher": 4, "exit_point": 2}
 STEP_MS = 100
+TWO_WAVES = Transitions(wave_groups=2048)
 
 
 class Site(LocalCluster):
     """A cluster with a store on the machines a, b and c, with a simulated clock. The coordinator starts on a."""
 
-    def __init__(self, monkeypatch, names="abc", *, capacity=20, store=True):
+    def __init__(self, monkeypatch, names="abc", *, capacity=20, store=True, transitions=TWO_WAVES):
         layers = Layers(connection_points=3, access_points=2, matchers=2, matcher_copies=2, exit_points=2)
         url = "postgresql:///test" if store else None
         settings = {"store": StoreSettings(url=url), "ray": RaySettings(cpus_per_role=1)}
-        self.config = Config(layers=layers, transitions=Transitions(wave_groups=2048), **settings)
+        self.config = Config(layers=layers, transitions=transitions, **settings)
         super().__init__(config=self.config)
         self.capacity = dict.fromkeys(names, capacity)
         self.local, self.dead, self.placed = "a", set(), {}
@@ -295,6 +297,39 @@ async def test_a_drain_ends_with_its_ray_node_so_that_a_new_node_at_that_address
 
 
 @conversation
+async def test_a_drain_does_not_wait_for_the_processes_that_ray_still_lists_on_a_lost_machine(monkeypatch):
+    async with Site(monkeypatch) as site:
+        await site.admin.drain("ip-b")
+        drains = site.coordinator.drains
+        drains.actors = {"b": 1}
+        assert drains.progress("b")["state"] == "draining"
+        site.dead.add("b")
+        await site.until(lambda: site.coordinator.machines.is_silent("b"))
+        drains.actors = {"b": 1}
+        assert drains.progress("b")["state"] == "drained"
+
+
+@pytest.mark.parametrize(
+    ("configured", "subscription_bytes", "strategy"),
+    [
+        ("waves", 128 << 10, "all_at_once"),
+        ("waves", (128 << 10) + 1, "waves"),
+        ("all_at_once", 1 << 30, "all_at_once"),
+        ("stop_swap", 0, "all_at_once"),
+        ("stop_swap", 1 << 30, "waves"),
+    ],
+)
+@conversation
+async def test_a_drain_moves_few_subscriptions_at_once_and_never_stops_the_traffic(
+    monkeypatch, configured, subscription_bytes, strategy
+):
+    monkeypatch.setattr(Waves, "subscription_bytes", lambda waves: subscription_bytes)
+    async with Site(monkeypatch, transitions=Transitions(strategy=configured)) as site:
+        await site.admin.drain("ip-b", wait=False)
+        assert [one["strategy"] for one in await site.admin.transitions()] == [strategy]
+
+
+@conversation
 async def test_the_shell_reports_processes_and_hands_over_only_for_a_drain(monkeypatch):
     monkeypatch.setattr(draining, "POLL_S", 0.001)
     async with Site(monkeypatch) as site:
@@ -329,6 +364,17 @@ async def test_the_autoscaler_drains_a_spare_machine_and_keeps_two_for_the_loss_
         assert (machine["node"], machine["state"], machine["by_autoscaler"]) == ("c", "drained", True)
         await growth.withdraw()
         assert demands == [Demand(31), Demand(16, ("c",)), Demand(0)]
+
+
+@conversation
+async def test_the_request_for_nodes_is_repeated_because_a_new_ray_head_has_lost_it(monkeypatch):
+    async with Site(monkeypatch, capacity=8) as site:
+        demands = []
+        growth = Growth(site.coordinator, site.config, policy(), lambda demand, cpus: demands.append(demand))
+        for now_s in (0, 1, 59, 61, 62):
+            growth.tick(now_s, seen(), None, site.ask, acting=True)
+            await growth._sending
+        assert demands == [growth.planner.demand] * 2
 
 
 def test_the_command_shows_progress_and_exits_with_1_if_the_drain_is_undone(monkeypatch):
