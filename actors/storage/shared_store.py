@@ -17,6 +17,11 @@ FRESH_S = 1.0
 """How long `cached_document` returns a document without reading the store again."""
 REFRESH_S = 0.2
 """How long `cached_document` waits for the store before it returns the previous content."""
+STALE_S = 5.0
+"""After this long without a read, `cached_document` waits for the store for up to as long again.
+
+Otherwise the first request to an idle server could log in as a user who was removed hours ago.
+"""
 
 
 class SharedStore:
@@ -93,11 +98,11 @@ class _CachedDocument:
         self._reading: threading.Thread | None = None
 
     def get(self) -> bytes | None:
-        reading = self._reading
-        if time.monotonic() - self._read_s > FRESH_S and (reading is None or not reading.is_alive()):
+        reading, age_s = self._reading, time.monotonic() - self._read_s
+        if age_s > FRESH_S and (reading is None or not reading.is_alive()):
             self._reading = threading.Thread(target=self._read, name="store-cache", daemon=True)
             self._reading.start()
-            self._reading.join(None if reading is None else REFRESH_S)
+            self._reading.join(None if reading is None else STALE_S if age_s > STALE_S else REFRESH_S)
         if isinstance(self._content, StoreError):
             raise StoreError(str(self._content))
         return self._content
@@ -117,6 +122,6 @@ _cache: dict[tuple[str | None, str, str], _CachedDocument] = {}
 def cached_document(config: Config, name: str) -> bytes | None:
     """Return a shared document for a server that must keep responding while the store is unreachable.
 
-    Only the first call waits for the store. Raises StoreError if the document has never been read.
+    Only the first call waits for the store without a limit. Raises StoreError if the document has never been read.
     """
     return _cache.setdefault((config.store.url, config.name, name), _CachedDocument(config, name)).get()

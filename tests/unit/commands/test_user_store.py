@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -151,3 +153,19 @@ def test_errors_about_the_store_say_what_to_check_and_never_show_the_password(po
         assert "percent-encode" in error_of(f"postgresql://kittiwake:{password}@127.0.0.1:{unused_port()}/x")
     monkeypatch.setitem(sys.modules, "actors.storage.postgres", None)
     assert "pip install 'kittiwake[postgres]'" in error_of(url)
+
+
+def test_an_idle_web_process_waits_for_a_slow_store_instead_of_using_old_users(monkeypatch):
+    now_s, contents = 0.0, iter([b"with anna", b"without anna"])
+
+    def read_slowly(config, name):
+        time.sleep(0.02)
+        return next(contents)
+
+    monkeypatch.setattr(shared_store, "_cache", {})
+    monkeypatch.setattr(shared_store, "REFRESH_S", 0)
+    monkeypatch.setattr(shared_store, "read_document", read_slowly)
+    monkeypatch.setattr(shared_store, "time", SimpleNamespace(monotonic=lambda: now_s))
+    assert cached_document(Config(), "users") == b"with anna"
+    now_s += 3600
+    assert cached_document(Config(), "users") == b"without anna"
