@@ -100,7 +100,8 @@ async def has_coordinator(store: SharedStore, patience_s: float) -> bool:
 
     deadline = time.monotonic() + patience_s
     lease = first = await asyncio.to_thread(read_lease, store.postgres)
-    while not lease.released and lease == first and time.monotonic() < deadline:
+    # A lease that is released but still names its run is being handed over to the standby.
+    while (bool(lease.run) if lease.released else lease == first) and time.monotonic() < deadline:
         await asyncio.sleep(POLL_S)
         lease = await asyncio.to_thread(read_lease, store.postgres)
     return not lease.released and lease != first

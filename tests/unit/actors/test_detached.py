@@ -22,6 +22,7 @@ from actors.storage.lease import Candidate, LeaseTable, run_id
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import change_users
 from cluster.config import ClientPort, Config, MqttSettings
+from cluster.coordinator.lease import Lease
 from cluster.errors import KittiwakeError
 from cluster.users.document import User, UsersDocument, decode, encode
 from tests.unit.actors.runtime.test_shells import LOOPBACK, PATIENT, SECRET, Sockets
@@ -180,3 +181,14 @@ async def test_one_command_at_a_time_holds_the_launch_lock_and_an_abandoned_lock
     monkeypatch.setattr(run_record, "ABANDONED_S", 0.02)
     await launch(machines[0])
     assert steps == ["in", "out"] * 3
+
+
+@conversation
+async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch):
+    handed_over = Lease(term=1, run="city", released=True)
+    reads = iter([handed_over, handed_over, Lease(term=2, run="city", released=False), Lease(term=2)])
+    monkeypatch.setattr("actors.storage.lease.read_lease", lambda _: next(reads))
+    monkeypatch.setattr(run_record, "POLL_S", 0)
+    store = SimpleNamespace(postgres=None)
+    assert await run_record.has_coordinator(store, 60)
+    assert not await run_record.has_coordinator(store, 60)  # the cluster has stopped
