@@ -133,6 +133,9 @@ def page_lines(document: Mapping[str, Any]) -> list[str]:
 def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
     """Return the lines of `kittiwake status` that say where MQTT clients can connect."""
     scheme = "mqtt" if config.client_port.tls is None else "mqtts"
+    if addresses and config.client_port.advertise is not None:
+        # The certificate is for the advertised name, and the machines' own addresses may be unreachable for clients.
+        addresses = [f"{config.client_port.advertise.rpartition(':')[0]}:{addresses[0].rpartition(':')[2]}"]
     lines = [f"MQTT clients connect to {scheme}://{_first(addresses)}"] if addresses else []
     for one in config.mqtt_listeners.values():
         host = f"[{one.host}]" if ":" in one.host else one.host

@@ -19,7 +19,7 @@ from actors.commands.status import mqtt_line
 from actors.runtime.start import _mqtt_port
 from actors.startup.obstacles import check_start
 from actors.storage.users_file import UsersFile
-from cluster.config import Config, Layers, MqttListener, MqttSettings, TlsFiles, config_from, load_config
+from cluster.config import ClientPort, Config, Layers, MqttListener, MqttSettings, TlsFiles, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.reasons import Reason
@@ -210,3 +210,11 @@ async def test_a_listeners_port_and_certificate_are_checked_before_the_start(tmp
         await check_start(config(tls={"certificate": "none.pem", "key": "none.key"}))
     with socket.create_server((LOOPBACK, 0)) as other, pytest.raises(KittiwakeError, match=r"\[0\].port chooses"):
         await check_start(config(port=other.getsockname()[1]))
+
+
+def test_status_gives_mqtt_clients_the_advertised_host():
+    config = Config(client_port=ClientPort(advertise="broker.example:7400"))
+    assert mqtt_line(["10.0.0.11:1883", "10.0.0.12:1883"], config) == [
+        "MQTT clients connect to mqtt://broker.example:1883"
+    ]
+    assert mqtt_line([], config) == []
