@@ -5,7 +5,8 @@
 name: city
 
 store:                   # sessions, retained messages, rule state and users
-  url: postgresql://kittiwake@db1,db2,db3/kittiwake?sslmode=verify-full&sslrootcert=system
+  # sslrootcert is the absolute path of the CA certificate that signed the database's certificate.
+  url: postgresql://kittiwake@db1,db2,db3/kittiwake?sslmode=verify-full&sslrootcert=/etc/ssl/certs/ca-certificates.crt
   password_file: store.secret
 
 output:                  # the log of matched publications
