@@ -30,6 +30,7 @@ from actors.runtime.lanes import TURN_NS, Lanes
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
 from actors.runtime.transport import Identity
+from actors.storage.database import Fenced
 from actors.storage.waiting import RETRY_S, StoreWait, must_wait
 from cluster.config import LaneSettings
 from cluster.messages import (
@@ -74,6 +75,7 @@ from cluster.messages import (
     WritesWait,
 )
 from cluster.metrics.measures import Measures
+from cluster.output.errors import FencedError
 from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
@@ -341,7 +343,11 @@ class Shell:
         self._drain_soon()
 
     def _fail(self, error: BaseException) -> None:
-        log.error("%s has failed", self._own.peer, exc_info=error)
+        if isinstance(error, Fenced | FencedError):
+            if not self.is_stopped:  # each of the process's writers may notice it
+                log.warning("%s has been replaced, and exits: %s", self._own.peer, error)
+        else:
+            log.error("%s has failed", self._own.peer, exc_info=error)
         self.is_stopped = True
         self._failed(error)
 

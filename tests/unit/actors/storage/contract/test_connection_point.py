@@ -120,13 +120,15 @@ async def test_a_replacement_waits_for_the_store_and_resumes_the_sessions(proxie
 
 
 @conversation
-async def test_a_fenced_connection_point_acknowledges_nothing_and_fails(proxied, tmp_path):
+async def test_a_fenced_connection_point_acknowledges_nothing_and_fails(proxied, tmp_path, caplog):
     async with serving(proxied, tmp_path) as (cluster, publisher, _):
         await asyncio.to_thread(saved, proxied, incarnation=cluster.incarnations[HOME] + 1)
         publishing = asyncio.ensure_future(publisher.publish({"n": 1}))
         await until(lambda: cluster.failures)
         assert isinstance(cluster.failures.pop(), Fenced)
         assert cluster.shells[HOME].is_stopped
+        assert caplog.text.count("connection_point 0 has been replaced, and exits: PostgreSQL at") == 1
+        assert "Traceback" not in caplog.text
         assert not publishing.done()
         await cluster.die(HOME)  # the replacement's incarnation is not below that of the test's owner
         await publishing
