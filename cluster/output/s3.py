@@ -60,16 +60,18 @@ class S3Disk(RemoteDisk):
                 system.create_dir(self._bucket)
             return system
         endpoint = given.get("endpoint_override") or _environment("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
-        region = given.get("region") or _environment("AWS_REGION", "AWS_DEFAULT_REGION")
+        region = given.get("region")
+        if not region and endpoint:  # on Amazon S3, the bucket need not be in the region that the environment names
+            region = _environment("AWS_REGION", "AWS_DEFAULT_REGION") or "us-east-1"
         return pafs.S3FileSystem(
             endpoint_override=endpoint,
             scheme=given.get("scheme"),
-            region=region or ("us-east-1" if endpoint else pafs.resolve_s3_region(self._bucket)),
+            region=region or pafs.resolve_s3_region(self._bucket),
             connect_timeout=CONNECT_S,
             request_timeout=SILENCE_S,
             retry_strategy=pafs.AwsStandardS3RetryStrategy(max_attempts=ATTEMPTS),
             allow_delayed_open=True,  # upload a small file in one request
-            **(_credentials(given["credentials_file"]) if "credentials_file" in given else {}),
+            **(_credentials(given["credentials_file"]) if "credentials_file" in given else _environment_keys()),
         )
 
     @contextlib.contextmanager
@@ -113,6 +115,12 @@ class S3Disk(RemoteDisk):
 
 def _environment(*names: str) -> str | None:
     return next(filter(None, map(os.environ.get, names)), None)
+
+
+def _environment_keys() -> dict[str, str | None]:
+    """Return the keys in the environment, if any. The AWS SDK would use them too, but only after a metadata request."""
+    keys = {"access_key": _environment("AWS_ACCESS_KEY_ID"), "secret_key": _environment("AWS_SECRET_ACCESS_KEY")}
+    return keys | {"session_token": _environment("AWS_SESSION_TOKEN")} if all(keys.values()) else {}
 
 
 def _credentials(path: str) -> dict[str, str | None]:

@@ -18,6 +18,7 @@ from actors.storage.output_storage import open_storage, output_location
 from actors.web.history import History
 from cluster.config import config_from, load_config
 from cluster.errors import ConfigError
+from cluster.output import s3 as s3_module
 from cluster.output.disk import open_disk
 from cluster.output.errors import ObjectStorageError
 from cluster.output.rows import Row
@@ -57,6 +58,32 @@ def test_a_given_place_gets_only_the_settings_that_belong_to_it(tmp_path):
 def test_s3_settings_need_an_s3_path():
     with pytest.raises(ConfigError, match=r"output\.endpoint: has no effect"):
         config_from({"output": {"path": "output", "endpoint": "http://127.0.0.1:1"}})
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [("", "of the bucket"), ("?region=given", "given"), ("?endpoint_override=127.0.0.1:1", "of the environment")],
+)
+def test_the_environment_does_not_override_the_region_of_an_amazon_bucket(query, expected, monkeypatch):
+    monkeypatch.setenv("AWS_REGION", "of the environment")
+    monkeypatch.delenv("AWS_ENDPOINT_URL", raising=False)
+    monkeypatch.setattr(s3_module.pafs, "resolve_s3_region", lambda _: "of the bucket")
+    monkeypatch.setattr(s3_module.pafs, "S3FileSystem", dict)
+    assert open_disk(f"s3://city/matched{query}").system["region"] == expected
+
+
+def test_keys_in_the_environment_bypass_the_search_that_asks_the_metadata_service(monkeypatch):
+    monkeypatch.setattr(s3_module.pafs, "S3FileSystem", dict)
+    uri = "s3://city/matched?endpoint_override=127.0.0.1:1"
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
+    assert "access_key" not in open_disk(uri).system
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "token")
+    assert open_disk(uri).system.items() >= {
+        ("access_key", "key"),
+        ("secret_key", "secret"),
+        ("session_token", "token"),
+    }
 
 
 def test_a_refused_connection_and_bad_credentials_files_are_reported(tmp_path):
