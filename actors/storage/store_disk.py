@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from actors.storage.database import StoreUnavailable
 from actors.storage.postgres import Ownership, Postgres, Statement
 from actors.storage.waiting import Retry, once
 from cluster.output.manifest import slot_folder
@@ -62,6 +63,11 @@ class StoredFiles:
     def query(self, *statements: Statement) -> list[tuple[Any, ...]]:
         """Run idempotent statements without a fence, and return the rows of the last one."""
         return self._retry(partial(self._postgres.run, *statements))
+
+    def try_query(self, statement: Statement) -> None:
+        """Run a statement without a fence. If the store is unavailable, do nothing instead of waiting."""
+        with contextlib.suppress(StoreUnavailable):
+            self._postgres.run(statement)
 
     def read(self, path: str) -> bytes:
         # The server joins the rows into parts of about 16 MiB, because a single value is limited to 1 GB.
@@ -230,8 +236,18 @@ class StoreDisk:
 
     def _write(self) -> None:
         if self._in_doubt:
-            self._retry(partial(self._ownership.write, *self._in_doubt))
+            self._retry(self._attempt)
             self._in_doubt = []
+
+    def _attempt(self) -> None:
+        try:
+            self._ownership.write(*self._in_doubt)
+        except StoreUnavailable:
+            # A full store refuses new rows, but accepts the update with which another process would adopt the slot.
+            if time.monotonic() - self._heartbeat_s >= HEARTBEAT_S:
+                self._files.try_query(self.update_slot("heartbeat = CASE WHEN heartbeat IS NOT NULL THEN now() END"))
+                self._heartbeat_s = time.monotonic()
+            raise
 
 
 class StoreFile:

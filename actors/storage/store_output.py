@@ -32,7 +32,7 @@ from cluster.output.write_ahead import read_marks
 ABANDONED_S = 15.0
 """The time without a heartbeat, by the database's clock, after which a slot is considered abandoned."""
 CONFIRM_S = 5.0
-"""The delay before a second look at a silent slot. After an outage of the store, live owners are silent too."""
+"""How long a silent slot's owner has to send a heartbeat, once the store is known to accept commits."""
 STOPPED_S = 3 * HEARTBEAT_S
 """The time without a heartbeat after which a slot is considered abandoned if the cluster was just stopped."""
 ADOPT_S = 5.0
@@ -152,6 +152,8 @@ class StoreOutput:
         """Return those of the slots that have no live owner, each with the rank of its last owner."""
         first = {slot: found for slot, found in self._silent(ABANDONED_S).items() if slot in slots}
         if not all(is_released for _, is_released in first.values()):
+            # A primary without its synchronous standby answers reads, but delays all commits, including heartbeats.
+            self.write_ahead.query(("UPDATE output_logs SET log = log WHERE log = %s", (self._log,)))
             time.sleep(CONFIRM_S)
             second = self._silent(ABANDONED_S)
             first = {slot: found for slot, found in first.items() if second.get(slot) == found}

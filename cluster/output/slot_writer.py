@@ -297,9 +297,11 @@ class SlotWriter:
     def mark_closed(self) -> None:
         """Save the publisher watermarks of the closed write-ahead files, so that a recovery need not read those files.
 
-        Call this while the files cannot be converted to Parquet. It requires a store, where files are never torn.
+        Call this while the files cannot be converted to Parquet. It requires a store, which tears no file.
         """
         for closed in list(self._closed):
+            if closed.path in self._taken and self._taken[closed.path].discarded:
+                break  # an imported file, whose stale rows can be recognised only by reading the later files too
             if not closed.is_marked:
                 self._save_marks(self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path))
                 self._taken.pop(closed.path, None)

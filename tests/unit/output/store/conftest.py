@@ -3,6 +3,7 @@
 import contextlib
 import uuid
 
+import psycopg
 import pytest
 
 from actors.storage import output_writer, store_output
@@ -41,6 +42,15 @@ class Bucket(Disk, S3Disk):
         self._reach()
         inside = f"{folder}/" if folder else ""
         return sorted({path[len(inside) :].split("/")[0] for path in list(self.files) if path.startswith(inside)})
+
+
+@contextlib.contextmanager
+def commits_delayed(url, cluster):
+    """Make the output's writes hang while its reads succeed, as on a primary without its synchronous standby."""
+    with psycopg.connect(url) as database:
+        tables = ", ".join(f'"kittiwake_{cluster}".{name}' for name in ("owners", "output_logs"))
+        database.execute(f"LOCK TABLE {tables} IN EXCLUSIVE MODE")
+        yield database
 
 
 @pytest.fixture(autouse=True)

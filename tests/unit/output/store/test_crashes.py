@@ -5,7 +5,10 @@ import copy
 import itertools
 import random
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -23,6 +26,7 @@ from cluster.output.verify import verify
 from tests.properties.disks import Dead
 from tests.properties.test_output import CLIENT, SETTINGS, START_US, Story, quick_segments, record, rows_of  # noqa: F401
 from tests.selection import slow
+from tests.unit.output.store.conftest import commits_delayed
 
 pytestmark = pytest.mark.usefixtures("quick_segments")
 LATER_S = START_US / 1e6 + 2 * tidying.SWEEP_S
@@ -203,6 +207,22 @@ def test_a_recovery_does_not_read_the_backlog(machine, bucket, monkeypatch):
     assert not any(name.startswith("marked-") for name in machine().write_ahead.names("_kittiwake/slot-00001"))
 
 
+def test_a_backlog_does_not_revive_the_stale_rows_of_an_imported_file(machine, bucket, tmp_path):
+    story, local, folder = Story(random.Random(16)), LocalDisk(tmp_path), "_kittiwake/slot-00001"
+    former = SlotWriter(bucket, local, 1, Claim("run", 1))
+    append(former, story)
+    successor = SlotWriter(bucket, local, 1, Claim("run", 2))
+    append(former, Story(random.Random(17)))
+    append(successor, story)
+    former.close()
+    successor.close()
+    machine().register({f"{folder}/{name}": local.read(f"{folder}/{name}") for name in local.names(folder)})
+    writer = take_over(machine(), 3).writer
+    writer.mark_closed()
+    writer.seal_all()
+    assert rows_of(bucket) == story.written
+
+
 def test_a_backlog_keeps_the_id_of_a_client_that_has_ended(machine, bucket):
     story = Story(random.Random(7))
     writer = take_over(machine(), 1).writer
@@ -273,6 +293,26 @@ def test_any_machine_seals_and_compacts_a_slot_once_its_heartbeats_stop(machine,
     assert other.compact(1 << 20, 1 << 20, 0)[1] == ("0 rows sealed, 2 segments are 1", False)
     assert rows_of(bucket) == story.written
     assert [name[:5] for name in other.write_ahead.names("_kittiwake/slot-00001")] == ["manif", "marks"]
+
+
+def test_a_slot_is_not_adopted_because_the_store_delayed_its_heartbeats(machine, store_url, monkeypatch):
+    owner, other, is_delayed = take_over(machine(), 1), machine(), True
+    owner._store.commit(owner._store.update_slot("heartbeat = now() - interval '1 hour'"))
+    other.join()
+
+    def send_heartbeat(_):
+        if not is_delayed:
+            owner._store.commit(owner._store.update_slot("heartbeat = now()"))
+
+    monkeypatch.setattr(store_output, "time", SimpleNamespace(sleep=send_heartbeat))
+    with ThreadPoolExecutor() as threads, commits_delayed(store_url, "city") as database:
+        adopting = threads.submit(other.seal_ended)
+        while not (adopting.done() or database.execute("SELECT FROM pg_locks WHERE NOT granted").rowcount):
+            time.sleep(0.01)
+        is_delayed = False
+    assert adopting.result() == (0, {}, False)
+    append(owner.writer, Story(random.Random(15)))
+    owner.writer.sync()  # would raise Fenced
 
 
 def test_stopping_a_cluster_seals_the_rows_of_killed_exit_points(machine, bucket, monkeypatch):
