@@ -91,6 +91,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *page_lines(view.status),
             *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
             *waiting_lines(view.status),
+            *output_line(view.status, config),
             *retained_line(view.status),
             *local_users_warning(config),
             *([f"the users are unchanged: {failed}"] if failed else []),
@@ -153,7 +154,6 @@ def waiting_lines(document: Mapping[str, Any]) -> list[str]:
         "disk_full": "THE DISK IS FULL, waiting for space",
         "store_unavailable": "THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL",
         "output_storage_unavailable": "OBJECT STORAGE IS UNAVAILABLE, the matched output waits in the store",
-        "output_disk_full": "THE MATCHED OUTPUT IS FULL, new rows are dropped",
     }
     return [
         f"{headline}: {', '.join(waiting)}"
@@ -162,9 +162,20 @@ def waiting_lines(document: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def retained_line(document: Mapping[str, Any]) -> list[str]:
+def output_line(document: Mapping[str, Any], config: Config) -> list[str]:
+    """Return the line that names the exit points whose matched output is full."""
+    effect = "new rows are dropped" if config.store.url is None else "publishers wait at output.backlog_bytes"
+    full = _members_with(document, "output_disk_full")
+    return [f"THE MATCHED OUTPUT IS FULL, {effect}: {', '.join(full)}"] if full else []
+
+
+def _members_with(document: Mapping[str, Any], gauge: str) -> list[str]:
     members = document.get("members", [])
-    full = [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get("valid_full")]
+    return [f"{row['layer']} {row['slot']}" for row in members if row.get("counters", {}).get(gauge)]
+
+
+def retained_line(document: Mapping[str, Any]) -> list[str]:
+    full = _members_with(document, "valid_full")
     advice = "New topics are not retained: raise valid.publications or valid.bytes"
     return [f"THE RETAINED MESSAGES ARE AT THEIR LIMIT: {', '.join(full)}. {advice}"] if full else []
 

@@ -5,8 +5,10 @@ This module does not use Ray. The caller supplies the supervisor that starts and
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
+import threading
 import time
 from collections.abc import Callable, Iterator
 from secrets import token_bytes
@@ -311,7 +313,7 @@ async def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config
     if peer.layer == CONNECTION_POINT:
         return await _open_sessions(shell, peer.slot, incarnation, config)
     if peer.layer == EXIT_POINT and config.output.path is not None:
-        return _open_output(shell, peer.slot, incarnation, config, secret)
+        return await _open_output(shell, peer.slot, incarnation, config, secret)
     return None
 
 
@@ -329,19 +331,31 @@ async def _open_sessions(shell: Shell, slot: int, incarnation: int, config: Conf
     return JournalRestored(memory, time.time_ns() // 1000)
 
 
-def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:
+async def _open_output(shell: Shell, slot: int, incarnation: int, config: Config, secret: bytes) -> OutputMarks:
     """Open an exit point's log of matched publications for writing.
 
-    Returns the last sequence number written for each publisher. Raises OutputError or OSError if the output cannot be
-    opened.
+    Returns the last sequence number written for each publisher. Waits while the store is unavailable. Raises
+    OutputError or OSError if the output cannot be opened.
     """
     from actors.storage.output_writer import OutputWriter  # needs pyarrow
     from cluster.output.manifest import Claim
 
     claim = Claim(hashlib.sha256(secret).hexdigest()[:16], incarnation)
-    output = OutputWriter(config, slot, claim, emit=shell.post, failed=shell.store_failed, waits=shell.store_wait)
-    shell.output = output
-    return output.marks()
+    stopping = threading.Event()
+
+    def open_and_read() -> OutputMarks:
+        shell.output = output = OutputWriter(
+            config, slot, claim, emit=shell.post, failed=shell.store_failed, waits=shell.store_wait, stopping=stopping
+        )
+        return output.marks()
+
+    opening = asyncio.create_task(asyncio.to_thread(open_and_read))
+    try:
+        return await asyncio.shield(opening)
+    except asyncio.CancelledError:
+        stopping.set()
+        await asyncio.gather(opening, return_exceptions=True)  # the caller then closes whatever was opened
+        raise
 
 
 def _series(role: Role, shell: Shell, config: Config) -> Iterator[Series]:

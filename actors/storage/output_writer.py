@@ -8,14 +8,13 @@
 On a full disk, an append fails with a NotStored event, and sealing retries later. Any other disk error terminates the
 process, and the next incarnation recovers from the files.
 
-With a store, both threads wait while the store is unavailable. While object storage is unavailable, sealing retries and
-rows accumulate in the store; above `output.backlog_bytes`, appends fail as on a full disk.
+With a store, no append fails, and both threads wait while the store is unavailable. While segments cannot be written,
+sealing retries and rows accumulate in the store. Above `output.backlog_bytes`, the writer reports the output as full.
 """
 
 from __future__ import annotations
 
 import ctypes
-import errno
 import logging
 import math
 import threading
@@ -46,7 +45,7 @@ from cluster.messages import (
     SealOutput,
     Stored,
 )
-from cluster.output.errors import ObjectStorageError, OutputError
+from cluster.output.errors import OutputError
 from cluster.output.manifest import STORE_MARKER, Claim
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
@@ -122,7 +121,8 @@ class OutputWriter:
     Args:
         emit: Receives events for the state machine. Called from any thread.
         failed: Called from any thread with the error that stops the writer.
-        waits: Reports when commits wait for the store.
+        waits: Reports when the constructor or a commit waits for the store.
+        stopping: Set this event to make a constructor that waits for the store give up.
     """
 
     def __init__(
@@ -134,22 +134,25 @@ class OutputWriter:
         emit: Callable[[Event], None],
         failed: Callable[[BaseException], None],
         waits: StoreWait | None = None,
+        stopping: threading.Event | None = None,
     ) -> None:
         """Take over the log of the exit point with this number (slot). Raises OutputError, StoreError or OSError."""
         self._config = config.output
         self._has_store = config.store.url is not None
         self._emit = emit
         self._failed = failed
-        self._closing = threading.Event()
-        # Reads report separately, because they succeed while the store is full.
-        reads, commits = StoreWait(f"the reader of matched output {slot}"), waits or StoreWait(f"matched output {slot}")
-        self._storage = open_storage(config, partial(reads.retry, closing=self._closing))
+        self._closing = stopping or threading.Event()
+        self._reads = commits = waits or StoreWait(f"matched output {slot}")
+        commits.is_remote = self._has_store
+        self._storage = open_storage(config, lambda work: self._reads.retry(work, self._closing))
         try:
             retry = partial(commits.retry, closing=self._closing)
             self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
         except BaseException:
             self._storage.close()
             raise
+        # From now on, reads report separately, because they succeed while commits wait for a full store.
+        self._reads = StoreWait(f"the reader of matched output {slot}")
         self._writer = self._log.writer
         # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
@@ -215,8 +218,6 @@ class OutputWriter:
         if not batch:
             return
         try:
-            if self._is_unreachable and self._backlog_bytes() >= self._config.backlog_bytes:
-                raise OSError(errno.ENOSPC, "object storage is unavailable, and output.backlog_bytes is reached")
             self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
         except OSError as error:
             if not is_disk_full(error):
@@ -283,7 +284,7 @@ class OutputWriter:
             try:
                 self._seal_step(asked, stopping)
             except OSError as error:
-                if self._has_store and isinstance(error, ObjectStorageError):
+                if self._has_store:  # the store itself raises StoreError, so the segments' location has failed
                     self._set_unreachable(error)
                     self._writer.mark_closed()
                     if asked:  # the rows are safe in the store, and another exit point will adopt them
@@ -333,15 +334,12 @@ class OutputWriter:
             self._seal_asked = False
             self._emit(OutputSealed())
 
-    def _set_unreachable(self, error: ObjectStorageError | None) -> None:
+    def _set_unreachable(self, error: OSError | None) -> None:
         if error is not None and not self._is_unreachable:
             log.warning("matched output: rows wait in the store, because object storage is unavailable: %s", error)
         elif error is None and self._is_unreachable:
             log.warning("matched output: object storage is available again")
         self._is_unreachable = error is not None
-
-    def _backlog_bytes(self) -> int:
-        return self._writer.closed_bytes + self._writer.open_bytes
 
     def _rotate(self) -> OSError | None:
         """Start a new write-ahead file. Return the error if the disk is full, otherwise None."""
@@ -381,7 +379,9 @@ class OutputWriter:
         writer = self._writer
         pending = max(writer.next - writer.log.manifest.next, 0)
         sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
-        state = OutputState(*sealed, self._errors, self._full, pending, self._is_unreachable, self._backlog_bytes())
+        backlog_bytes = writer.closed_bytes + writer.open_bytes
+        is_full = self._full or (self._is_unreachable and backlog_bytes >= self._config.backlog_bytes)
+        state = OutputState(*sealed, self._errors, is_full, pending, self._is_unreachable, backlog_bytes)
         if state != self._state:
             self._state = state
             self._emit(state)

@@ -605,12 +605,12 @@ class OutputSettings(Settings, frozen=True):
     grace_s: How long deleted and merged segments stay on disk, so that running readers can finish.
     endpoint: The address of an S3-compatible server, such as `https://storage.example:8333`. null uses
     `AWS_ENDPOINT_URL`, or else Amazon S3.
-    region: The bucket's region. null uses `AWS_REGION`, or else `us-east-1` with an endpoint, or else asks Amazon S3.
+    region: The bucket's region. null asks Amazon S3, or with an endpoint uses `AWS_REGION` or else `us-east-1`.
     credentials_file: A file in the format of `~/.aws/credentials`. The path is relative to the configuration file, and
     the file must exist on every machine. null uses `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`,
     `~/.aws/credentials` or the machine's role.
     backlog_bytes: While object storage is unavailable, each exit point keeps up to this many bytes of rows in the
-    store. Further rows are dropped and counted, as on a full disk.
+    store. Above this size, acknowledgements wait, so that publishers stop.
     """
 
     path: str | None = None

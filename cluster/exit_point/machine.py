@@ -379,7 +379,7 @@ class ExitPoint:
                     sequences = [run.first_sequence + at for at in range(run.count) if first + at in found]
                     if sequences:
                         waiting[2].waits += 1
-                        self._written.wait(append.number, waiting, sequences if run.stored else [])
+                        self._written.wait(append.number, waiting, sequences)
                 first += run.count
 
     # Acknowledging -----------------------------------------------------------------------------------------------
@@ -426,12 +426,25 @@ class ExitPoint:
                 self._out.append(Flush())
             case OutputState():
                 self._written.state = event
-            case Stored() | NotStored():
-                for key, publisher, pending in self._written.stored(event):
-                    pending.waits -= 1
-                    if not pending.waits:
-                        self._settle(key, publisher)
+                self._settle_stored()
+            case Stored():
+                self._written.stored(event)
+                self._settle_stored()
                 self._go_on()
+            case NotStored():
+                self._end_output_waits(self._written.take_failed(event))
+                self._go_on()
+
+    def _settle_stored(self) -> None:
+        """Stop waiting for the rows that are durable. A full backlog delays this, but never during a view change."""
+        if self._written is not None:
+            self._end_output_waits(self._written.take_stored(may_withhold=self._handover is None))
+
+    def _end_output_waits(self, runs: list[Waiting]) -> None:
+        for key, publisher, pending in runs:
+            pending.waits -= 1
+            if not pending.waits:
+                self._settle(key, publisher)
 
     def _rebuild(self, epoch: int) -> None:
         """After a crash, read each publisher's last written sequence number from the on-disk output, if any."""
@@ -464,6 +477,7 @@ class ExitPoint:
         self._rounds.split_all()
         self._handover = Handover(self._slot, self._view, view, self._publishers)
         self._epoch_done_sent = False
+        self._settle_stored()
 
     def _over(self, epoch: int, access_point: int) -> bool:
         """Return whether all publications from an access point in the given epoch have been forwarded."""

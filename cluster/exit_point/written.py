@@ -10,8 +10,9 @@ flushed before the watermarks are read.
 With a store, a row that is not yet committed exists only in this process. Every acknowledgement then waits for its
 rows, and so does the handover of publishers to other exit points.
 
-If the disk is full, publications are still delivered, but their rows are dropped and counted as lost. Publishers that
-requested `stored` receive `overloaded` for them.
+Without a store, if the disk is full, publications are still delivered, but their rows are dropped and counted as lost.
+Publishers that requested `stored` receive `overloaded` for them. With a store, no row is dropped: while the backlog is
+full, the acknowledgements of committed rows are withheld, so that publishers stop once their windows are full.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ class Written:
         self.has_store = has_store
         self._marks = WrittenMarks()  # as of the last recovery, for publishers that have not passed them
         self._number = 0
+        self._synced = 0  # the number of the last write that is durable
         self.state = OutputState(0, 0, 0, 0, False, 0)
         self._waiting: deque[tuple[int, Waiting, list[int]]] = deque()
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
@@ -55,7 +57,7 @@ class Written:
     @property
     def has_volatile_rows(self) -> bool:
         """Whether a crash of this process would lose rows that were appended."""
-        return self.has_store and bool(self._waiting)
+        return self.has_store and bool(self._waiting) and self._waiting[-1][0] > self._synced
 
     def learn(self, marks: WrittenMarks) -> None:
         """Adopt each publisher's last written sequence number, as read from the matched output after a crash."""
@@ -150,16 +152,23 @@ class Written:
         """Delay an acknowledgement until write `number` is on disk. If the write fails, `sequences` are rejected."""
         self._waiting.append((number, waiting, sequences))
 
-    def stored(self, event: Stored | NotStored) -> list[Waiting]:
-        """Handle the result of a disk write, and return the publications that were waiting for it.
+    def stored(self, event: Stored) -> None:
+        self._synced = event.upto
 
-        If the write failed, they are marked as rejected.
+    def take_stored(self, *, may_withhold: bool) -> list[Waiting]:
+        """Remove and return the waiting publications whose rows are durable.
+
+        With `may_withhold`, return none while the backlog in the store is full.
         """
         done: list[Waiting] = []
-        if isinstance(event, Stored):
-            while self._waiting and self._waiting[0][0] <= event.upto:
+        if not (may_withhold and self.has_store and self.state.full):
+            while self._waiting and self._waiting[0][0] <= self._synced:
                 done.append(self._waiting.popleft()[1])
-            return done
+        return done
+
+    def take_failed(self, event: NotStored) -> list[Waiting]:
+        """Remove and return the publications that were waiting for a failed write, and mark them as rejected."""
+        done: list[Waiting] = []
         self.counters["output_lost"] += event.rows
         kept: deque[tuple[int, Waiting, list[int]]] = deque()
         for number, waiting, sequences in self._waiting:

@@ -534,14 +534,14 @@ CLUSTER = (
 OUTPUT = (
     _counter("output_rows", EXIT_POINT, "Rows committed to the matched output."),
     _counter("output_appended", EXIT_POINT, "Rows submitted to the matched output."),
-    _counter("output_lost", EXIT_POINT, "Rows not written because the disk or `output.backlog_bytes` was full."),
+    _counter("output_lost", EXIT_POINT, "Rows not written because the disk was full."),
     _counter(
         "output_overloaded", EXIT_POINT, 'Unwritten rows whose publisher used `ack="stored"` and received an error.'
     ),
     _counter("output_segments", EXIT_POINT, "Segments committed to the output."),
     _counter("output_bytes", EXIT_POINT, "Bytes of the segments committed to the output."),
     _counter("output_errors", EXIT_POINT, "Writes to the output that failed and were retried."),
-    _gauge("output_disk_full", EXIT_POINT, "1 while there is no disk space for the output, else 0."),
+    _gauge("output_disk_full", EXIT_POINT, "1 while the output's disk or `output.backlog_bytes` is full, else 0."),
     _gauge("output_storage_unavailable", EXIT_POINT, "1 while rows wait in the store for object storage, else 0."),
     _gauge(
         "output_pending_bytes", EXIT_POINT, "Size of the output's write-ahead log, which `output.backlog_bytes` limits."

@@ -236,7 +236,8 @@ groups:
           summary: "exit point {{ $labels.slot }} has no disk space for the matched output"
           description: >-
             New rows are not written, and publishers that use ack="stored" get OverloadedError. Free space on the disk
-            of the output, or shorten its retention.
+            of the output, or shorten its retention. With a store, no rows are dropped: publishers wait until object
+            storage is available again.
       # Writers start to wait at the first write that fails for lack of space.
       - alert: KittiwakeDiskFull
         expr: max by (cluster) (kittiwake_disk_full) == 1
@@ -267,8 +268,8 @@ groups:
         annotations:
           summary: "exit point {{ $labels.slot }} cannot write its output"
           description: >-
-            The exit point keeps the rows in memory and retries the failed writes. Its log contains the operating
-            system's error. Check the mount, its permissions and its quota.
+            The exit point keeps the rows and retries the failed writes. Its log contains the error. Check the mount,
+            its permissions and its quota, or the object storage.
       # By default, each connection point stores up to 512 MiB (durable.total_bytes), and then drops the oldest
       # notifications.
       - alert: KittiwakeDurableSessionsNearQuota

@@ -1,5 +1,7 @@
 """With a store, nothing may depend on a row of the matched output until the row is committed."""
 
+import pytest
+
 from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import (
@@ -10,6 +12,7 @@ from cluster.messages import (
     Delivered,
     EpochEnd,
     OutputMarks,
+    OutputState,
     Peer,
     Rebuild,
     Rebuilt,
@@ -20,6 +23,7 @@ from cluster.messages import (
 from tests.unit.exit_point import test_changes as changes
 from tests.unit.exit_point.test_exit_point import PUBLISHER, result, run
 from tests.unit.exit_point.test_output import ANN, VIEW, Bench
+from tests.unit.views import prepare, view
 
 CONFIG = Config(output=OutputSettings(path="s3://city/matched"), store=StoreSettings("postgresql://db/city"))
 
@@ -33,6 +37,23 @@ def test_an_ordinary_acknowledgement_waits_for_the_commit():
     assert append.sync
     assert bench.acknowledged() == []
     bench.feed(Stored(append.number))
+    assert bench.acknowledged() == [(PUBLISHER, 1, [])]
+
+
+@pytest.mark.parametrize("cause", ["space", "view change"])
+def test_a_full_backlog_withholds_acknowledgements(cause):
+    bench, full = Bench(CONFIG), OutputState(0, 0, 0, 1, True, 0, True)
+    bench.feed(full)
+    bench.join(result([run()], {0: {ANN: [1]}}))
+    (append,) = bench.take(AppendOutput)
+    (delivery,) = bench.sent(Deliver)
+    bench.told(Peer(CONNECTION_POINT, 0), Delivered([token for *_, token in delivery.runs]))
+    bench.feed(Stored(append.number))
+    assert bench.acknowledged() == []
+    if cause == "space":
+        bench.feed(full._replace(full=False))
+    else:
+        bench.told(COORDINATOR_PEER, prepare(view(VIEW.epoch + 1)))
     assert bench.acknowledged() == [(PUBLISHER, 1, [])]
 
 

@@ -2,23 +2,28 @@
 
 import asyncio
 import contextlib
+import errno
 import functools
 import os
 import signal
 import uuid
 
+import psycopg
 import pytest
 
-from actors.commands.status import waiting_lines
+from actors.commands.status import output_line, waiting_lines
+from actors.runtime import start
+from actors.storage import store_disk, waiting
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings, StoreSettings
-from cluster.errors import OverloadedError
 from cluster.messages import EXIT_POINT, Peer
 from cluster.output import s3 as s3_module
-from cluster.output.disk import open_disk
+from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.reader import log_on
 from cluster.output.verify import verify
 from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
+from tests.unit.actors.storage.contract.conftest import small_disk  # noqa: F401
+from tests.unit.output.store.conftest import commits_delayed
 from tests.unit.output.test_shells import until
 
 
@@ -94,20 +99,87 @@ async def test_a_cluster_recovers_and_shrinks_while_object_storage_is_down(store
 
 
 @in_loop
-async def test_rows_beyond_the_backlog_limit_are_counted_and_refused(store_url, bucket, tmp_path):
+async def test_publishers_wait_at_the_backlog_limit_and_no_row_is_dropped(store_url, bucket, tmp_path):
     async with running(store_url, tmp_path, 1, backlog_bytes=2000) as cluster, connect(cluster.doors[0]) as client:
         bucket.is_down = True
-        await client.publish({"n": 1, "text": "x" * 2000}, ack="stored")
+        await client.publish({"n": 1})
         await until(lambda: gauges(cluster)["output_storage_unavailable"])
-        with pytest.raises(OverloadedError, match="backlog_bytes"):
-            await client.publish({"n": 2}, ack="stored")
-        await client.publish({"n": 3})
-        assert (gauges(cluster)["output_lost"], gauges(cluster)["output_overloaded"]) == (2, 1)
-        assert gauges(cluster)["output_pending_bytes"] > 2000
+        sent = [asyncio.create_task(client.publish({"n": 2, "text": "x" * 2000}))]
+        await until(lambda: gauges(cluster)["output_pending_bytes"] > 2000)
+        sent += [asyncio.create_task(client.publish({"n": n}, ack=ack)) for n, ack in ((3, "matched"), (4, "stored"))]
+        await until(lambda: gauges(cluster)["output_appended"] == 4)
+        attempts = gauges(cluster)["output_errors"]
+        await until(lambda: gauges(cluster)["output_errors"] > attempts + 2)
+        assert not any(one.done() for one in sent[1:])
+        assert (gauges(cluster)["output_disk_full"], gauges(cluster)["output_lost"]) == (1, 0)
         bucket.is_down = False
-        await until(lambda: not gauges(cluster)["output_storage_unavailable"])
-        await client.publish({"n": 4}, ack="stored")
-    assert numbers_in(bucket) == [1, 4]
+        await asyncio.gather(*sent)
+    assert numbers_in(bucket) == [1, 2, 3, 4]
+
+
+def test_status_reports_a_full_output_without_changing_its_exit_code():
+    status = {"members": [{"layer": EXIT_POINT, "slot": 1, "counters": {"output_disk_full": 1}}]}
+    assert waiting_lines(status) == []
+    assert output_line(status, Config()) == ["THE MATCHED OUTPUT IS FULL, new rows are dropped: exit_point 1"]
+    assert "publishers wait" in output_line(status, Config(store=StoreSettings("postgresql://db/city")))[0]
+
+
+@in_loop
+async def test_a_full_folder_of_segments_is_treated_like_unavailable_object_storage(store_url, tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async with running(store_url, tmp_path, 1, path="segments") as cluster, connect(cluster.doors[0]) as client:
+        with monkeypatch.context() as full:
+            full.setattr(LocalDisk, "create", refuse)
+            await client.publish({"n": 1})
+            await until(lambda: gauges(cluster)["output_errors"])
+            assert (gauges(cluster)["output_storage_unavailable"], gauges(cluster)["output_disk_full"]) == (1, 0)
+    assert numbers_in(LocalDisk(tmp_path / "segments")) == [1]
+
+
+@pytest.mark.parametrize("small_disk", ["postgres"], indirect=True)
+@in_loop
+async def test_a_full_store_makes_publishers_wait_and_keeps_the_heartbeats(small_disk, bucket, tmp_path, monkeypatch):  # noqa: F811
+    """Without heartbeats, an idle exit point would adopt the slot of the waiting one, which would then have to exit."""
+    monkeypatch.setattr(store_disk, "HEARTBEAT_S", 0.05)
+    async with running(small_disk.config.store.url, tmp_path, 2) as cluster, connect(cluster.doors[0]) as client:
+        await until(lambda: len(log_on(bucket).slots()) == 2)
+        with psycopg.connect(small_disk.config.store.url, autocommit=True) as database, small_disk.full():
+            publishing = asyncio.create_task(client.publish({"n": 1, "text": "x" * 60_000}))
+            await until(lambda: any(gauges(cluster, slot)["store_unavailable"] for slot in (0, 1)))
+            slots = f'"kittiwake_{small_disk.config.name}".output_slots'
+            ((since,),) = database.execute("SELECT now()")
+            query = f"SELECT FROM {slots} WHERE heartbeat > %s + interval '0.3 s'"
+            await until(lambda: database.execute(query, (since,)).rowcount == 2)
+            assert not publishing.done()
+            assert not cluster.failures
+        await publishing
+    assert numbers_in(bucket) == [1]
+
+
+@in_loop
+async def test_a_commit_that_does_not_return_is_reported(store_url, bucket, tmp_path, monkeypatch):
+    monkeypatch.setattr(waiting, "SILENCE_S", 0.05)
+    async with running(store_url, tmp_path, 1) as cluster, connect(cluster.doors[0]) as client:
+        with commits_delayed(store_url, Config().name):
+            publishing = asyncio.create_task(client.publish({"n": 1}))
+            await until(lambda: gauges(cluster)["store_unavailable"])
+        await publishing
+
+
+@in_loop
+async def test_an_exit_point_that_starts_without_the_store_stays_responsive(proxy, bucket, tmp_path):
+    config = Config(data_directory=str(tmp_path), store=StoreSettings(proxy.url), output=OutputSettings("s3://city/a"))
+    shells = []
+    options = {"host": "127.0.0.1", "coordinator": ("127.0.0.1", 1), "failed": pytest.fail, "created": shells.append}
+    with proxy.cut():
+        starting = asyncio.create_task(start.start_role(Peer(EXIT_POINT, 0), 1, config, b"secret", **options))
+        await until(lambda: shells and shells[0].store_wait.cause)
+        starting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await starting
+    assert shells[0].is_stopped
 
 
 @pytest.mark.slow
