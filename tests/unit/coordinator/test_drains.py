@@ -31,6 +31,7 @@ from tests.unit.conversation import conversation
 
 SIZES = {"connection_point": 3, "access_point": 2, "matcher": 4, "exit_point": 2}
 STEP_MS = 100
+DELIVER = cluster.testing.assembly.Assembly.deliver
 TWO_WAVES = Transitions(wave_groups=2048)
 
 
@@ -47,7 +48,7 @@ class Site(LocalCluster):
         self.local, self.dead, self.placed = "a", set(), {}
         self.now_ms, self.writes = 1000, 0
         self.fault = None
-        """(n, function): the function is called soon after the coordinator's nth write."""
+        """(n, function): the function is called after the first delivery that follows the coordinator's nth write."""
         site = self
 
         class Placing(Coordinator):
@@ -59,6 +60,13 @@ class Site(LocalCluster):
             def handle(self, event):
                 return site.noted(super().handle(event))
 
+        def deliver(assembly, *lane):
+            DELIVER(assembly, *lane)
+            if self.fault is not None and self.writes >= self.fault[0]:
+                (_, strike), self.fault = self.fault, None
+                strike()
+
+        monkeypatch.setattr(cluster.testing.assembly.Assembly, "deliver", deliver)
         monkeypatch.setattr(cluster.testing.assembly, "Coordinator", Placing)
         monkeypatch.setattr(cluster.admin, "DRAIN_POLL_S", 0.002)
 
@@ -83,16 +91,6 @@ class Site(LocalCluster):
             return Node(name, f"ip-{name}", 1, cpus, free, name == self.local, 0, answered, is_head=name == "head")
 
         return Nodes([node(*one) for one in self.capacity.items()])
-
-    def _pump(self):
-        assembly = self._assembly
-        while self.fault is not None and assembly.lanes and not self._closed:
-            if self.writes >= self.fault[0]:
-                (_, strike), self.fault = self.fault, None
-                strike()
-            else:
-                assembly.deliver(*next(iter(assembly.lanes)))
-        super()._pump()
 
     def _tick(self):
         self.now_ms += STEP_MS
