@@ -296,7 +296,8 @@ async def start_cluster(
         users: None if the users are in the store.
     """
     from actors.supervision.coordinator import CoordinatorActor
-    from actors.supervision.processes import actor_options
+    from actors.supervision.node_watch import reachable_node
+    from actors.supervision.processes import actor_options, list_nodes
     from actors.supervision.roles import RoleActor
 
     own = config.ray.address is None
@@ -305,7 +306,8 @@ async def start_cluster(
     first = []
     progress.step("starting the coordinator")
     try:
-        options = actor_options(COORDINATOR, config, own, max_restarts=-1)
+        nodes = await asyncio.to_thread(list_nodes, config.ray.cpus_per_role) if config.is_detached else []
+        options = actor_options(COORDINATOR, config, own, max_restarts=-1, near=await reachable_node(nodes))
         encoded = None if policy is None else msgspec.json.encode(policy)
         arguments = (msgspec.json.encode(config), secret, host, own, encoded)
         coordinator = ray.remote(CoordinatorActor).options(**options).remote(*arguments)

@@ -25,6 +25,16 @@ FIRST_LIST_S = 2.0
 log = logging.getLogger("kittiwake")
 
 
+async def reachable_node(nodes: list[Node]) -> str | None:
+    """Return the id of a node that answers a probe and has CPUs for one more process, or None if there is none.
+
+    Ray can list a dead machine as alive for a day, and an actor that Ray places there never starts.
+    """
+    usable = sorted((node for node in nodes if node.free), key=lambda node: (node.is_head, -node.free))
+    answers = await asyncio.gather(*(probe(node.address, node.port) for node in usable))
+    return next((node.id for node, answered in zip(usable, answers, strict=True) if answered), None)
+
+
 class NodeWatch:
     """Keeps the coordinator informed about the machines, and each machine's spare processes at the wanted number.
 
