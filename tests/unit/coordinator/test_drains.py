@@ -209,7 +209,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("writes", [2, 5, *map(slow, (0, 1, 3, 4, 6, 7, 8, 9))])
+@pytest.mark.parametrize("writes", [2, 5, *map(slow, (0, 1, 3, 4, *range(6, 16)))])
 @pytest.mark.parametrize("fault", FAULTS)
 @conversation
 async def test_a_drain_ends_with_the_same_sizes_whatever_fails(monkeypatch, fault, writes):
