@@ -9,7 +9,7 @@ QUICK = (0, 1, 2, 3, 10)
 KNOWN = {
     "no-slot-fence": (0, "safety"),
     "no-coordinator-fence": (1, "safety"),
-    "acknowledged-before-commit": (0, "acknowledged and lost"),
+    "acknowledged-before-commit": (13, "acknowledged and lost"),
     "no-self-fencing": (0, "acknowledged and lost"),
 }
 """For each mutant, the seed that is tried first and the failure that it must cause."""
