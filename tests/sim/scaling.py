@@ -75,6 +75,7 @@ class Scaling:
         self.deaths = 0
         self.news: list[tuple[Peer, int]] = []  # crashes not yet reported to the coordinator
         self._crash_armed = False
+        self._is_coordinator_dead = False  # from a crash in the middle of a step until the restart after that step
         world.assembly.starter = self._start
         world.assembly.stopper = self._stop
         world.assembly.instruct = self._instruct
@@ -177,15 +178,18 @@ class Scaling:
         self.restarts += 1
         self._world.note("the coordinator is started anew")
         self.starting = []
+        self._is_coordinator_dead = False
         self._world.assembly.restart_coordinator()
 
     def _instruct(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:
         """Truncate a role's list of instructions if a crash is due partway through it."""
         if peer.layer == EXIT_POINT and any(isinstance(one, AppendOutput) for one in instructions):
             return self._cut_off(peer, instructions)
+        if peer == COORDINATOR_PEER and self._is_coordinator_dead:
+            return []
         if peer != COORDINATOR_PEER or not self._crash_armed or len(instructions) < 2:
             return instructions
-        self._crash_armed = False
+        self._crash_armed, self._is_coordinator_dead = False, True
         kept = self._rng.randint(0, len(instructions) - 1)
         self._world.note(f"the coordinator dies after {kept} of {len(instructions)} instructions")
         self._world.after_this(self._restart)

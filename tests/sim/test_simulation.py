@@ -8,8 +8,10 @@ import sys
 
 import pytest
 
+from cluster.messages import COORDINATOR_PEER, Instruction, Persist
 from tests.selection import seeds, slow
 from tests.sim.run import play
+from tests.sim.world import World
 
 SEEDS = 300
 OTHER_SEEDS = 10
@@ -73,6 +75,14 @@ def test_no_promise_is_broken(seed: int) -> None:
 def test_no_promise_is_broken_by(scenario: str, seed: int) -> None:
     outcome = play(seed, scenario)
     assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
+
+
+def test_a_crashed_coordinator_writes_nothing_more_in_the_same_step() -> None:
+    world = World(0)
+    world.scaling._crash_armed = True
+    writes: list[Instruction] = [Persist(b"first", None), Persist(b"second", None)]
+    assert len(world.assembly.instruct(COORDINATOR_PEER, writes)) < len(writes)
+    assert world.assembly.instruct(COORDINATOR_PEER, [Persist(b"third", None)]) == []
 
 
 def test_a_run_is_worth_something() -> None:
