@@ -35,6 +35,9 @@ from actors.storage.session_tables import (
 from cluster.config import Config
 from cluster.connection_point.journal import Recovered, Write
 
+STATEMENT_BYTES = 64 << 20
+"""The size above which a statement's rows are split over several statements. PostgreSQL's limit is 1 GB."""
+
 _RESOURCE = "the sessions of connection point"
 _DEAD_LETTERS = Table("dead_letters", ("upto",), ("line",))
 """`upto` is the total size of the slot's dead letters up to the end of the line, like an offset in a file."""
@@ -124,10 +127,7 @@ class PostgresSessions:
         self._ownership.acquire()
         self._used = {table: self._highest(table, "used") for table in ORDERED}
         self._letters_upto = self._highest(_DEAD_LETTERS, "upto")
-        self._ownership.write(
-            ("DELETE FROM took WHERE slot = %s AND used <= %s", (self._slot, self._used[TOOK] - TOOK_KEPT)),
-            (_DELETE_ORPHANS, (self._slot,)),
-        )
+        self._ownership.write(self._forget_publishers(self._used[TOOK]), (_DELETE_ORPHANS, (self._slot,)))
         try:
             return recover(self._rows)
         except KeyError as error:
@@ -137,18 +137,20 @@ class PostgresSessions:
 
     def write(self, writes: Sequence[Write]) -> None:
         changes = Changes(writes, self._used)
-        statements = [
-            self._statement(_delete(table, condition), table, [column for column, _ in condition], rows)
-            for table, condition, rows in changes.deletions()
-        ]
-        statements += [self._statement(_put(table), table, table.columns, rows) for table, rows in changes.rows.items()]
+        statements: list[Statement] = []
+        for table, condition, rows in changes.deletions():
+            statements += self._statements(_delete(table, condition), table, [column for column, _ in condition], rows)
+        for table, rows in changes.rows.items():
+            statements += self._statements(_put(table), table, table.columns, rows)
+        if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
+            statements.append(self._forget_publishers(changes.used[TOOK]))
         upto = self._letters_upto
         if letters := changes.dead_letters:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
             rows, upto = list(zip(ends, letters, strict=True)), ends[-1]
             statements += [
                 ("DELETE FROM dead_letters WHERE slot = %s AND upto <= %s", (self._slot, upto - self._letters_limit)),
-                self._statement(_put(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows),
+                *self._statements(_put(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows),
             ]
         self._ownership.write(*statements)
         self._used, self._letters_upto = changes.used, upto
@@ -156,9 +158,16 @@ class PostgresSessions:
     def close(self) -> None:
         self._postgres.close()
 
-    def _statement(self, sql: str, table: Table, columns: Sequence[str], rows: list[Row]) -> Statement:
+    def _statements(self, sql: str, table: Table, columns: Sequence[str], rows: list[Row]) -> list[Statement]:
         arrays = [_array(table, *column) for column in zip(columns, zip(*rows, strict=True), strict=True)]
-        return sql, (*arrays, self._slot)
+        size = sum(len(array) if isinstance(array, str) else sum(map(len, filter(None, array))) for array in arrays)
+        if size <= STATEMENT_BYTES or len(rows) == 1:
+            return [(sql, (*arrays, self._slot))]
+        halves = rows[: len(rows) // 2], rows[len(rows) // 2 :]
+        return [statement for half in halves for statement in self._statements(sql, table, columns, half)]
+
+    def _forget_publishers(self, used: int) -> Statement:
+        return "DELETE FROM took WHERE slot = %s AND used <= %s", (self._slot, used - TOOK_KEPT)
 
     def _highest(self, table: Table, column: str) -> int:
         select = f"SELECT coalesce(max({column}), 0) FROM {table.name} WHERE slot = %s"

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from actors.storage import postgres_sessions, session_store
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
-from actors.storage.postgres import Ownership
+from actors.storage.postgres import Ownership, Postgres
 from actors.storage.session_stores import delete_sessions, open_sessions, read_dead_letters
 from actors.storage.waiting import StoreWait, must_wait
 from cluster.connection_point import journal
@@ -127,6 +127,15 @@ def test_the_least_recently_active_publishers_are_forgotten(config, monkeypatch)
     assert saved(config).took == [*(Took(f"p{n}", 1, 1) for n in range(101, 300)), Took("p0", 1, 2)]
 
 
+def test_a_running_connection_point_does_not_collect_publishers_without_end(proxied, monkeypatch):
+    monkeypatch.setattr(postgres_sessions, "TOOK_KEPT", 20)
+    with opened(proxied) as store, closing(Postgres(proxied)) as postgres:
+        for batch in range(15):
+            store.write([Took("p", 7 * batch + n, 1) for n in range(7)])
+        assert 20 <= postgres.run(("SELECT count(*) FROM took", ()))[0][0] <= 40
+    assert saved(proxied).took == [Took("p", n, 1) for n in range(85, 105)]
+
+
 def test_the_oldest_dead_letters_are_deleted_at_the_limit(config):
     config = replace(config, durable=replace(config.durable, dead_letter_bytes=1024))
     letters = [b"%0127d" % n for n in range(40)]
@@ -225,3 +234,20 @@ def test_the_number_of_statements_does_not_grow_with_the_batch(proxied, monkeypa
             kinds = [(SaveSession(n, b""), Append(n, 2, 2, b""), Discard(n, 1), Took("p", n, 1)) for n in range(size)]
             store.write([write for writes in kinds for write in writes])
     assert counts == [4, 4]
+
+
+def test_a_huge_batch_is_split_into_statements_that_the_server_accepts(proxied, monkeypatch):
+    monkeypatch.setattr(postgres_sessions, "STATEMENT_BYTES", 1000)
+    segments, write = [(n, n, bytes([n]) * (2000 if n == 3 else 300)) for n in range(10)], Ownership.write
+    sizes = []
+
+    def measured(ownership, *statements):
+        arrays = [one for _, parameters in statements for one in parameters if isinstance(one, list)]
+        sizes.extend(sum(map(len, one)) for one in arrays if len(one) > 1)
+        write(ownership, *statements)
+
+    with opened(proxied) as store:
+        monkeypatch.setattr(Ownership, "write", measured)
+        store.write([SaveSession(1, b"x"), *(Append(1, *segment) for segment in segments)])
+    assert max(sizes) <= 1000
+    assert saved(proxied).sessions[0].segments == segments
