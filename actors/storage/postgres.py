@@ -8,6 +8,7 @@ each transaction records its batch number. Statements passed directly to `Postgr
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import threading
 from pathlib import Path
@@ -25,10 +26,15 @@ from cluster.errors import newer_format
 FORMAT = 1
 """The version of the schema. Raise it with any change to a table or to the encoding of its values."""
 
+SEND_TIMEOUT_MS = 2000
+"""How long the server may leave sent data unread before the connection counts as dead (libpq's `tcp_user_timeout`)."""
+_LONGEST_SEND_TIMEOUT_MS = 128_000
+_NAME_BYTES = 63
+"""PostgreSQL truncates longer names."""
+
 _CONNECTION_DEFAULTS = {
     "target_session_attrs": "read-write",  # of several hosts, use the primary
     "connect_timeout": 2,
-    "tcp_user_timeout": 2000,
     "keepalives_idle": 1,
     "keepalives_interval": 1,
     "keepalives_count": 2,
@@ -93,11 +99,15 @@ class Postgres:
         if any("@" in str(given.get(key, "")) for key in ("host", "port", "dbname")):
             # libpq has split the URL inside the password, and its messages would quote a part of the password.
             raise StoreError("store.url: percent-encode any @ or / in the password, or use store.password_file")
-        self._parameters: dict[str, Any] = _CONNECTION_DEFAULTS | {"application_name": "kittiwake"} | given
+        # Without a client encoding, psycopg returns the text of an SQL_ASCII database as bytes.
+        self._parameters: dict[str, Any] = (
+            _CONNECTION_DEFAULTS | {"application_name": "kittiwake"} | given | {"client_encoding": "UTF8"}
+        )
+        self._send_timeout_ms = SEND_TIMEOUT_MS
         self._password_file = config.store.password_file
         self._connection: PrimaryConnection | None = None
         self._lock = threading.Lock()
-        self.schema = f"kittiwake_{config.name}"
+        self.schema = _schema_name(config.name)
         self.name = f"PostgreSQL at {given.get('host', 'localhost')}, database {given.get('dbname', '(default)')}"
         """Names the store in messages, without credentials."""
 
@@ -130,19 +140,27 @@ class Postgres:
             try:
                 if self._connection is None or self._connection.closed:
                     self._connection = self._connect()
-                return self._connection.commit_all(statements)
+                rows = self._connection.commit_all(statements)
             except psycopg.Error as error:
                 failure = self._translate(error)
                 if isinstance(failure, StoreUnavailable):
+                    if self._connection is not None and error.sqlstate is None and len(statements) > 1:
+                        # The server reads nothing while it runs a statement, so the timeout may have ended a healthy
+                        # connection. With the same timeout, every retry of a large transaction would end that way.
+                        self._send_timeout_ms = min(4 * self._send_timeout_ms, _LONGEST_SEND_TIMEOUT_MS)
                     self._disconnect()  # the primary may have changed
                 raise failure from error
+            if self._send_timeout_ms != SEND_TIMEOUT_MS:
+                self._send_timeout_ms = SEND_TIMEOUT_MS
+                self._disconnect()
+            return rows
 
     def close(self) -> None:
         with self._lock:
             self._disconnect()
 
     def _connect(self) -> PrimaryConnection:
-        parameters = dict(self._parameters)
+        parameters: dict[str, Any] = {"tcp_user_timeout": self._send_timeout_ms} | self._parameters
         if self._password_file is not None:
             try:
                 parameters["password"] = Path(self._password_file).read_text(encoding="utf-8-sig").strip("\r\n")
@@ -164,6 +182,14 @@ class Postgres:
             return _Repeated(message)
         is_transient = isinstance(error, psycopg.OperationalError) if code is None else code.startswith(_TRANSIENT)
         return StoreUnavailable(message) if is_transient else StoreError(message)
+
+
+def _schema_name(cluster: str) -> str:
+    name = f"kittiwake_{cluster}"
+    if len(name) <= _NAME_BYTES:
+        return name
+    digest = hashlib.sha256(name.encode()).hexdigest()[:12]
+    return f"{name[: _NAME_BYTES - len(digest) - 1]}_{digest}"
 
 
 class Ownership:
@@ -213,12 +239,16 @@ class Ownership:
             Fenced: Another process has acquired the resource.
             StoreError: The server rejected a statement, or has lost earlier commits in a failover.
         """
-        begin = "SELECT begin_batch(%s, %s, %s)"
+        batch = self._resource, self._holder, self._committed + 1
         try:
-            self._postgres.run((begin, (self._resource, self._holder, self._committed + 1)), *statements)
+            self._postgres.run(("SELECT begin_batch(%s, %s, %s)", batch), *statements)
         except _Repeated:
             # A commit can be visible before a synchronous standby has it. A further commit waits for the standby.
-            self._postgres.run(("UPDATE owners SET batch = batch WHERE resource = %s", (self._resource,)))
+            # That commit may use a new connection, and so reach a new primary that never received the batch.
+            confirm = "UPDATE owners SET batch = batch WHERE (resource, holder, batch) = (%s, %s, %s) RETURNING true"
+            if not self._postgres.run((confirm, batch)):
+                self.write(*statements)
+                return
         self._committed += 1
 
 

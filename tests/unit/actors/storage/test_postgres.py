@@ -2,10 +2,12 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 
+import psycopg
 import pytest
 
+from actors.storage import postgres as module
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
 from actors.storage.postgres import FORMAT, Documents, Ownership, Postgres, put_document
 from bench.common.servers import unused_port
@@ -79,6 +81,26 @@ def test_a_former_owner_that_hangs_in_a_transaction_does_not_block_its_successor
     assert numbers(postgres) == []
 
 
+def test_a_large_transaction_behind_a_slow_statement_is_committed_in_the_end(store_url, monkeypatch):
+    """The server does not read while it runs a statement, and TCP treats a full receive window like a dead peer."""
+    monkeypatch.setattr(module, "SEND_TIMEOUT_MS", 100)
+    slow, large = ("SELECT pg_sleep(0.8)", ()), ("SELECT length(%b)", (bytes(16 << 20),))
+    with connect(store_url) as postgres:
+        for _ in range(4):
+            with suppress(StoreUnavailable):
+                assert postgres.run(slow, large) == [(16 << 20,)]
+                return
+    pytest.fail("every attempt timed out")
+
+
+def test_text_is_decoded_in_a_database_without_an_encoding(postgres_server):
+    """`initdb` chooses SQL_ASCII if no locale is set, as in many containers."""
+    with psycopg.connect(postgres_server.url("postgres"), autocommit=True) as connection:
+        connection.execute("CREATE DATABASE unencoded ENCODING SQL_ASCII TEMPLATE template0")
+    with connect(postgres_server.url("unencoded")) as postgres:
+        assert postgres.run(("SELECT %s::text", ("ñ",))) == [("ñ",)]
+
+
 def test_a_former_owner_can_neither_write_nor_take_the_resource_back(postgres):
     former, current = Ownership(postgres, "slot 0", 1), Ownership(postgres, "slot 0", 2)
     former.acquire()
@@ -101,6 +123,23 @@ def test_a_database_that_has_lost_commits_is_reported(postgres):
         owner.write(insert(2))
 
 
+def test_a_batch_that_only_the_former_primary_had_is_written_again(postgres, monkeypatch):
+    owner, run = Ownership(postgres, "slot 0", 1), postgres.run
+    owner.acquire()
+    run(("UPDATE owners SET batch = 1", ()))  # the former primary has committed the batch, and the answer was lost
+
+    def fail_over_afterwards(*statements):
+        monkeypatch.setattr(postgres, "run", run)
+        try:
+            return run(*statements)
+        finally:
+            run(("UPDATE owners SET batch = 0", ()))
+
+    monkeypatch.setattr(postgres, "run", fail_over_afterwards)
+    owner.write(insert(1))
+    assert numbers(postgres) == [1]
+
+
 def test_clusters_that_share_a_database_have_separate_documents(postgres, store_url):
     documents = Documents(postgres)
     assert documents.setdefault("key", b"\0first") == documents.setdefault("key", b"second") == b"\0first"
@@ -110,6 +149,13 @@ def test_clusters_that_share_a_database_have_separate_documents(postgres, store_
         assert (documents.get("key"), Documents(other).get("key")) == (b"third", None)
     documents.delete("key")
     assert documents.get("key") is None
+
+
+def test_long_cluster_names_that_differ_only_at_the_end_have_separate_schemas(store_url):
+    for last in "ab":
+        with connect(store_url, "x" * 62 + last) as postgres:
+            postgres.create()
+            assert Documents(postgres).setdefault("key", last.encode()) == last.encode()
 
 
 def test_several_processes_can_create_the_schema_at_once(store_url):
