@@ -82,7 +82,9 @@ class PrimaryConnection(psycopg.Connection[Any]):
                     failure = error
                     self.close()
         except psycopg.Error as error:
-            is_consequence = isinstance(error, PipelineAborted) and isinstance(error.__context__, psycopg.Error)
+            # Leaving an aborted or disconnected pipeline raises an error that hides the server's own.
+            first = psycopg.Error if isinstance(error, PipelineAborted) else psycopg.OperationalError
+            is_consequence = error.sqlstate is None and isinstance(error.__context__, first)
             failure = failure or (error.__context__ if is_consequence else error)
         if failure is not None:
             raise failure

@@ -81,6 +81,11 @@ def test_a_former_owner_that_hangs_in_a_transaction_does_not_block_its_successor
     assert numbers(postgres) == []
 
 
+def test_a_server_that_ends_the_connection_in_a_transaction_is_quoted(postgres):
+    with pytest.raises(StoreUnavailable, match=r"terminating connection|closed the connection"):
+        postgres.run(insert(1), ("SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(5)", ()))
+
+
 def test_a_large_transaction_behind_a_slow_statement_is_committed_in_the_end(store_url, monkeypatch):
     """The server does not read while it runs a statement, and TCP treats a full receive window like a dead peer."""
     monkeypatch.setattr(module, "SEND_TIMEOUT_MS", 100)
