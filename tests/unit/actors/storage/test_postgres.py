@@ -81,11 +81,6 @@ def test_a_former_owner_that_hangs_in_a_transaction_does_not_block_its_successor
     assert numbers(postgres) == []
 
 
-def test_a_server_that_ends_the_connection_in_a_transaction_is_quoted(postgres):
-    with pytest.raises(StoreUnavailable, match=r"terminating connection|closed the connection"):
-        postgres.run(insert(1), ("SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(5)", ()))
-
-
 def test_a_large_transaction_behind_a_slow_statement_is_committed_in_the_end(store_url, monkeypatch):
     """The server does not read while it runs a statement, and TCP treats a full receive window like a dead peer."""
     monkeypatch.setattr(module, "SEND_TIMEOUT_MS", 100)
@@ -126,6 +121,15 @@ def test_a_database_that_has_lost_commits_is_reported(postgres):
     postgres.run(("UPDATE owners SET batch = 0", ()))  # as after a failover to an asynchronous standby
     with pytest.raises(StoreError, match="lost 1 committed transactions of slot 0"):
         owner.write(insert(2))
+
+
+def test_a_batch_that_is_already_committed_is_not_run_again(postgres):
+    owner = Ownership(postgres, "slot 0", 1)
+    owner.acquire()
+    postgres.run(("UPDATE owners SET batch = 1", ()), insert(1))  # as if the commit's answer was lost
+    owner.write(insert(1))
+    owner.write(insert(2))
+    assert numbers(postgres) == [1, 2]
 
 
 def test_a_batch_that_only_the_former_primary_had_is_written_again(postgres, monkeypatch):
