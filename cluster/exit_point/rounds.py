@@ -9,7 +9,8 @@ Otherwise the round is *split*: each reading gets the state that any other publi
 happens when
 
 * a connection point confirms only some readings, so that a blocked subscriber delays only the publishers it matches;
-* one of the devices publishes again, because its acknowledgements are cumulative and must stay in order;
+* one of the devices publishes again, or its will is published, because an acknowledgement implies that the publisher's
+  earlier publications were delivered;
 * a view change starts, because a handover moves publishers one by one.
 """
 
@@ -31,8 +32,6 @@ class Round(msgspec.Struct, gc=False):
     """Matched readings whose notifications were all sent to the same connection points."""
 
     runs: list[Run]
-    clients: list[int]
-    """The client key of each reading's publisher."""
     tokens: list[int]
     """The delivery token of each reading."""
     waits: int
@@ -51,13 +50,13 @@ class OpenRounds:
         self._settlement = settlement
         self._track = track
         self.by_token: dict[int, Round] = {}
-        self._by_client: dict[int, Round] = {}
+        self._by_publisher: dict[str, Round] = {}  # not by client key, because a will has a key of its own
 
     def open(self, runs: list[Run], tokens: range, waits: int) -> None:
         """Wait for `waits` connection points to confirm these readings."""
-        opened = Round(runs, [run.client for run in runs], list(tokens), waits)
+        opened = Round(runs, list(tokens), waits)
         self.by_token |= dict.fromkeys(opened.tokens, opened)
-        self._by_client |= dict.fromkeys(opened.clients, opened)
+        self._by_publisher |= {run.publisher: opened for run in runs}
 
     def confirm(self, tokens: list[int]) -> list[int]:
         """Record the rounds that a connection point has confirmed whole, and return the rest of its tokens."""
@@ -80,10 +79,10 @@ class OpenRounds:
 
     def split_for(self, runs: Iterable[Run]) -> None:
         """Split the rounds that hold an earlier reading from the publishers of `runs`."""
-        by_client = self._by_client
-        for run in runs if by_client else ():
-            if run.client in by_client:
-                self._split(by_client[run.client])
+        by_publisher = self._by_publisher
+        for run in runs if by_publisher else ():
+            if run.publisher in by_publisher:
+                self._split(by_publisher[run.publisher])
 
     def split_all(self) -> None:
         while self.by_token:
@@ -92,7 +91,7 @@ class OpenRounds:
     def clear(self) -> None:
         """Discard all rounds, whose readings the connection points resend after a recovery."""
         self.by_token.clear()
-        self._by_client.clear()
+        self._by_publisher.clear()
 
     def _split(self, one: Round) -> None:
         self._close(one)
@@ -100,7 +99,7 @@ class OpenRounds:
             self._track(run, token, one.waits)
 
     def _close(self, one: Round) -> None:
-        by_token, by_client = self.by_token, self._by_client
-        for token, client in zip(one.tokens, one.clients, strict=True):
+        by_token, by_publisher = self.by_token, self._by_publisher
+        for token, run in zip(one.tokens, one.runs, strict=True):
             del by_token[token]
-            by_client.pop(client, None)
+            by_publisher.pop(run.publisher, None)

@@ -7,9 +7,9 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from cluster.messages import COORDINATOR_PEER, Acknowledge, Drained, Received, Run, client_key
+from cluster.messages import COORDINATOR_PEER, Acknowledge, Drained, Received, Recover, Run, client_key
 from cluster.wire.rounds import packed
-from tests.unit.exit_point.test_exit_point import Bench, result
+from tests.unit.exit_point.test_exit_point import VIEW, Bench, result
 from tests.unit.views import prepare, view
 
 HERE, THERE = client_key(0, 1), client_key(1, 1)
@@ -41,6 +41,26 @@ def test_a_view_change_splits_the_open_rounds():
     assert bench.machine.gauges()["publishers"] == 2, "the handover moves them"
     bench.delivered(*(token for _, token in bench.tokens()))
     assert acknowledged_devices(bench) == [0, 1]
+
+
+def test_a_will_is_acknowledged_only_after_the_last_reading_of_its_device():
+    """An acknowledged retained will raises the watermarks, so the reading would then be dropped as a duplicate."""
+    bench = Bench()
+    bench.join(result([reading(0), reading(2)], {0: {THERE: [1]}, 1: {THERE: [1]}}))
+    will = replace(reading(0, 2), client=client_key(0, 107), is_single_reading=False)
+    bench.join(result([will], sequence=3))
+    assert acknowledged_devices(bench) == []
+    bench.delivered(*(token for _, token in bench.tokens()), connection_point=1)
+    assert acknowledged_devices(bench) == [0, 2, 7]
+
+
+def test_a_recovery_discards_the_open_rounds():
+    bench = Bench()
+    bench.join(result([reading(0), reading(1)], {0: {HERE: [1]}, 1: {HERE: [1]}}))
+    bench.feed(Received(COORDINATOR_PEER, Recover(2, list(VIEW.members), VIEW.owners, [])))
+    bench.delivered(*(token for _, token in bench.tokens()))
+    assert acknowledged_devices(bench) == []
+    assert bench.machine.gauges()["unacknowledged_runs"] == 0
 
 
 def history(seed, *, has_rounds):

@@ -14,6 +14,7 @@ from cluster.messages import (
     COORDINATOR_PEER,
     EXIT_POINT,
     MATCHER,
+    Broadcast,
     ClientConnected,
     Died,
     OperatorRequest,
@@ -25,6 +26,7 @@ from cluster.mqtt.packets import PubackPacket, PublishPacket, PubrecPacket, Subs
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.columns import UINT32, UINT64, unpack
+from cluster.wire.rounds import unpacked
 from tests.unit.mqtt.test_many_devices import Fleet
 from tests.unit.mqtt.test_plain import tick_all
 
@@ -95,6 +97,30 @@ def test_a_blocked_subscriber_delays_only_the_devices_that_it_matches():
     answered = {number: len(fleet.got(number, PubackPacket)) for number in DEVICES}
     assert answered.pop(3) < 6
     assert set(answered.values()) == {6}
+
+
+@pytest.mark.parametrize("layers", [{"exit_points": 2}, {"access_points": 2, "matcher_copies": 4}])
+def test_a_reading_takes_the_same_route_in_a_round_as_alone(layers):
+    fleet, routes = started(), []
+    scale(fleet, **layers)
+    for _ in range(20):
+        tick_all(fleet)
+        fleet.settle()
+
+    def record(_, instructions):
+        for batch in (one.message for one in instructions if isinstance(one, Broadcast)):
+            for run, exit_point in zip(batch.runs, batch.exit_points, strict=True):
+                routes[-1].update((one.publisher, tuple(batch.expect), exit_point) for one in unpacked([run]))
+        return instructions
+
+    fleet.assembly.instruct = record
+    for rounds in [DEVICES], [[number] for number in DEVICES]:
+        routes.append(set())
+        for numbers in rounds:
+            fleet.send({number: PublishPacket(str(number), b"1") for number in numbers})
+            fleet.wait(100)
+    assert len(routes[0]) == len(DEVICES)
+    assert routes[0] == routes[1]
 
 
 def scale(fleet, **layers):
