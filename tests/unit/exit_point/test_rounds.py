@@ -39,8 +39,10 @@ def test_a_view_change_splits_the_open_rounds():
     bench.join(result([reading(0), reading(1)], {0: {HERE: [1]}, 1: {HERE: [1]}}))
     bench.feed(Received(COORDINATOR_PEER, prepare(view(epoch=2, exit_points=range(2)))))
     assert bench.machine.gauges()["publishers"] == 2, "the handover moves them"
+    bench.join(result([reading(2), reading(3)], {0: {HERE: [1]}, 1: {HERE: [1]}}, sequence=3))
+    assert bench.machine.gauges()["publishers"] == 4, "no round is opened during the handover"
     bench.delivered(*(token for _, token in bench.tokens()))
-    assert acknowledged_devices(bench) == [0, 1]
+    assert acknowledged_devices(bench) == [0, 1, 2, 3]
 
 
 def test_a_will_is_acknowledged_only_after_the_last_reading_of_its_device():

@@ -22,13 +22,17 @@ from cluster.messages import (
     Publications,
     Send,
 )
+from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import PubackPacket, PublishPacket, PubrecPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.reasons import Reason
+from cluster.users.document import Limits
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.rounds import unpacked
 from tests.unit.mqtt.test_many_devices import Fleet
 from tests.unit.mqtt.test_plain import tick_all
+from tests.unit.mqtt.test_slowed import expected, limited, readings
 
 DEVICES = range(1, 9)
 PROGRAM = 99
@@ -97,6 +101,37 @@ def test_a_blocked_subscriber_delays_only_the_devices_that_it_matches():
     answered = {number: len(fleet.got(number, PubackPacket)) for number in DEVICES}
     assert answered.pop(3) < 6
     assert set(answered.values()) == {6}
+    waiting = fleet.gauges()["in_flight"]
+    fleet.send({3: PublishPacket("4", b"8", 1, packet_id=8)})
+    fleet.wait(50)
+    assert fleet.gauges()["in_flight"] == waiting + 1, "a later message does not acknowledge the blocked ones"
+
+
+def test_a_payload_that_looks_like_a_packet_is_not_taken_for_a_reading():
+    fleet, inner = started(), encode(PublishPacket("2", b"7"), 5)
+    fleet.send({1: encode(PublishPacket("1", inner), 5).removesuffix(inner)})
+    fleet.send({1: inner})
+    fleet.wait(100)
+    assert [(one.topic, one.payload) for one in fleet.got(0)[len(DEVICES) :]] == [("1", inner)]
+
+
+def test_single_readings_obey_the_publish_filter_of_the_role():
+    _, watcher, lamp = limited(Limits(), publish="value != 2")
+    for packet in readings(4, 1):
+        lamp.say(packet)
+    assert watcher.messages() == [one for one in expected(4) if one[1] != "2"]
+    assert [one.reason for one in lamp.came[1:]] == [0, 0, Reason.NOT_AUTHORIZED, 0]
+
+
+def test_single_readings_obey_the_rate_limit_of_the_role():
+    world, watcher, lamp = limited(Limits(publications_per_s=1))
+    began_ms = world.now_ms
+    for packet in readings(12, 1):
+        lamp.say(packet)
+    early = watcher.messages()
+    assert len(early) <= 1 + (world.now_ms - began_ms) / 1000 < 12
+    world.wait(15)
+    assert early + watcher.messages() == expected(12)
 
 
 @pytest.mark.parametrize("layers", [{"exit_points": 2}, {"access_points": 2, "matcher_copies": 4}])
@@ -132,6 +167,22 @@ def crash(fleet, layer):
     died = Died(peer, fleet.assembly.incarnations[peer], "killed")
     fleet.assembly.crash(peer)
     fleet.assembly.feed(COORDINATOR_PEER, died)
+
+
+def test_readings_wait_until_a_recovery_has_restored_the_subscriptions():
+    fleet = started()
+    counts = forwarded_runs(fleet)
+    crash(fleet, MATCHER)
+    while not fleet.assembly.roles[fleet.peer].machine.parts.membership.recovering:
+        assert fleet.assembly.touched or fleet.assembly.lanes or fleet.assembly.unsynced()
+        fleet.step()
+    publish(fleet, 2)
+    fleet.assembly.drain(fleet.peer)
+    assert counts == []
+    for _ in range(20):
+        tick_all(fleet)
+        fleet.settle()
+    assert notified(fleet) == [(f"device-{number}", 2) for number in DEVICES]
 
 
 def play(seed):

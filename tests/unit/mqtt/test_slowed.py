@@ -27,10 +27,10 @@ from tests.unit.mqtt.test_timers import WILL, Scripted
 SECRETS = (str(stored_secret("made")),)
 
 
-def limited(limits, **login):
-    """Return a simulated cluster, a subscriber, and a device with these rate limits."""
+def limited(limits, publish="all", **login):
+    """Return a simulated cluster, a subscriber, and a device with these rate limits and this publish filter."""
     world = MqttWorld(0, [], client_limits=ClientLimits(partial_frame_ms=9000))
-    roles = {"lamp": Role({}, "all", "all", limits), "operator": Role({}, "all", "all")}
+    roles = {"lamp": Role({}, publish, "all", limits), "operator": Role({}, "all", "all")}
     users = document.encode(UsersDocument(roles, {name: User(name, SECRETS) for name in roles}))
     world.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))
     world.wait(1)
