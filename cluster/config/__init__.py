@@ -1,54 +1,52 @@
 """Load a cluster's YAML configuration into validated, typed settings.
 
-sections    every setting, with its default and description
+sections    the whole configuration, and the sections that have no file of their own
+listeners   the settings of the client ports and of MQTT
+machines    the settings of Ray, the lanes and the store
+web         the settings of the web interface
+base        the base class of all sections
 documents   convert any YAML file to typed settings, with readable errors
 checks      find settings that contradict each other
 loading     load a file as a Config
 """
 
+from cluster.config.base import Port, Positive, Settings
 from cluster.config.documents import CONFIG_BYTES, Places, read_lines, read_yaml, settings_from
-from cluster.config.loading import OTHER_KINDS, config_from, kept_directory, load_config
-from cluster.config.sections import (
+from cluster.config.listeners import (
     ALL_INTERFACES,
+    ClientPort,
+    ListeningPort,
+    MqttListener,
+    MqttPayload,
+    MqttSettings,
+    TlsFiles,
+)
+from cluster.config.loading import OTHER_KINDS, config_from, kept_directory, load_config
+from cluster.config.machines import LaneSettings, LaneTls, RaySettings, StoreSettings
+from cluster.config.sections import (
     DATA_FILE,
     LOCAL_OUTPUT,
     OFFERED_STRATEGIES,
-    SHIPPED_OUTLINES,
     STOP_SWAP_STOPS,
     STRATEGIES,
     USERS_FILE,
     ChainedCondition,
     ClientLimits,
-    ClientPort,
     Config,
     Count,
     Durable,
     FilterSettings,
     Flow,
     FoldingSettings,
-    LaneSettings,
-    LaneTls,
     Layers,
-    ListeningPort,
     Metrics,
-    MqttListener,
-    MqttPayload,
-    MqttSettings,
     OutputSettings,
-    Port,
-    Positive,
-    RaySettings,
-    Settings,
-    StoreSettings,
     Strategy,
     Timing,
-    TlsFiles,
     Transitions,
     ValidSettings,
-    WebHistory,
-    WebReadings,
-    WebSettings,
 )
+from cluster.config.web import SHIPPED_OUTLINES, WebHistory, WebReadings, WebSettings
 from cluster.loopback import is_loopback
 
 __all__ = [

@@ -6,8 +6,9 @@ import ipaddress
 import re
 from collections.abc import Iterator
 
+from cluster.config.listeners import ListeningPort
 from cluster.config.ports import MAIN_PORTS, port_collisions
-from cluster.config.sections import MAX_SLOTS, Config, ListeningPort
+from cluster.config.sections import MAX_SLOTS, Config
 from cluster.errors import FilterError, RefusedError
 from cluster.loopback import is_loopback
 from cluster.messages import MAIN_LISTENER, SDK_LISTENER

@@ -9,16 +9,10 @@ import msgspec
 
 from cluster.config.checks import contradictions, wrong_conditions
 from cluster.config.documents import path_of, place_of, read_lines, read_yaml, settings_from
-from cluster.config.sections import (
-    DATA_FILE,
-    LOCAL_OUTPUT,
-    SHIPPED_OUTLINES,
-    ChainedCondition,
-    Config,
-    LaneTls,
-    MqttDevices,
-    TlsFiles,
-)
+from cluster.config.listeners import MqttDevices, TlsFiles
+from cluster.config.machines import LaneTls
+from cluster.config.sections import DATA_FILE, LOCAL_OUTPUT, ChainedCondition, Config
+from cluster.config.web import SHIPPED_OUTLINES
 from cluster.errors import ConfigError
 
 if TYPE_CHECKING:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from cluster.config.sections import ALL_INTERFACES, Config
+from cluster.config.listeners import ALL_INTERFACES
+from cluster.config.sections import Config
 
 MAIN_PORTS = ("client_port", "mqtt.port")
 """The keys under which `port_collisions` reports the SDK port and the main MQTT port."""

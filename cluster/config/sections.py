@@ -9,13 +9,22 @@ and docs/reference/configuration.md are generated from these docstrings, so they
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, get_args
 
 import msgspec
 from msgspec import Meta
 
+from cluster.config.base import Port, Positive, Settings
+from cluster.config.listeners import (
+    ClientPort,
+    ListeningPort,
+    MqttListener,
+    MqttSettings,
+    TlsFiles,
+)
+from cluster.config.machines import LaneSettings, RaySettings, StoreSettings
+from cluster.config.web import WebSettings
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.loopback import is_loopback
 
@@ -30,11 +39,6 @@ Each replica of the matcher layer adds 8 kB to the cluster view, and receives ev
 """
 
 Count = Annotated[int, Meta(ge=1, le=MAX_SLOTS)]
-Port = Annotated[int, Meta(ge=0, le=65535)]
-PresetName = Literal[
-    "the-things-stack", "chirpstack", "zigbee2mqtt", "tasmota", "shelly", "owntracks", "sensor.community", "fiware"
-]
-Positive = Annotated[int, Meta(ge=1)]
 
 Strategy = Literal["waves", "all_at_once", "stop_swap"]
 """How subscriptions migrate between matchers. `stop_swap`, from the E-SilboPS paper, is kept for comparison."""
@@ -50,12 +54,6 @@ DATA_FILE = "coordinator.db"
 USERS_FILE = "users.yaml"
 SHARED_PORT_PING_MS = 750
 """The default ping interval with shared ports on several machines. An SDK client then detects a lost one within 3 s."""
-ALL_INTERFACES = "*"
-"""The host that stands for all IPv4 and IPv6 addresses."""
-
-
-class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Base class of all configuration sections. Rejects unknown keys, so that misspellings are reported."""
 
 
 class Layers(Settings, frozen=True):
@@ -78,263 +76,6 @@ class Layers(Settings, frozen=True):
     @property
     def slices(self) -> int:
         return self.connection_points + self.access_points + self.matchers * self.matcher_copies + self.exit_points
-
-
-class TlsFiles(Settings, frozen=True):
-    """PEM files for TLS. Each connection point reads them on its own machine, and reloads them within a minute of a
-    change.
-
-    certificate: The server certificate, followed by any intermediate certificates.
-    key: The certificate's private key. The file must have mode 0600.
-    client_ca: CA certificates. A client with a certificate issued by one of them can log in without a password.
-    client_crl: The certificate revocation lists of those CAs. A revoked client certificate is refused.
-    """
-
-    certificate: str
-    key: str
-    client_ca: str | None = None
-    client_crl: str | None = None
-
-
-class ListeningPort(Settings, frozen=True):
-    """The settings that `client_port` and each entry of `mqtt.listeners` have in common."""
-
-    host: str = "127.0.0.1"
-    port: Port = 7400
-    tls: TlsFiles | None = None
-    insecure: bool | Literal["no-users", "no-tls"] = False
-
-    @property
-    def needs_users(self) -> bool:
-        """Whether this port requires authentication, because other hosts can reach it.
-
-        If so, the cluster does not start without users. `insecure` lifts the requirement.
-        """
-        return not is_loopback(self.host) and self.insecure not in (True, "no-users")
-
-    @property
-    def needs_tls(self) -> bool:
-        """Whether the port would be exposed to other hosts without TLS, which prevents the cluster from starting."""
-        return self.tls is None and not is_loopback(self.host) and self.insecure not in (True, "no-tls")
-
-
-class ClientPort(ListeningPort, frozen=True):
-    """The port for SDK clients.
-
-    host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
-    `insecure`.
-    port: Connection point k listens on port + k, unless the ports are `shared`. 0 picks any free port.
-    tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
-    issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a
-    connection point, and are reloaded within a minute of a change. `kittiwake tls new` creates files for testing.
-    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
-    terminates TLS), or without both (true).
-    shared: true makes all connection points listen on the same `port`, `mqtt.port` and `mqtt.listeners` ports, also on
-    one machine (Linux only). A client is forwarded to its durable session inside the cluster instead of redirected.
-    advertise: The `HOST:PORT` at which SDK clients reach the cluster: a load balancer, or a name with several
-    addresses. Clients are given no other address. It implies `shared`.
-    proxies: Addresses or networks of load balancers whose PROXY protocol header (version 1 or 2) is trusted, on the SDK
-    port and all MQTT ports.
-    ready_port: A port on `host` that answers `GET /ready` in plain HTTP, with 200 while a connection point on that
-    machine can serve clients. It requires shared ports. null opens no such port.
-    """
-
-    shared: bool = False
-    advertise: str | None = None
-    proxies: list[str] = []
-    ready_port: Annotated[int, Meta(ge=1, le=65535)] | None = None
-
-    @property
-    def is_shared(self) -> bool:
-        """Whether all connection points listen on the same ports."""
-        return self.shared or self.advertise is not None
-
-    def port_of(self, first: int, slot: int) -> int:
-        """Return the port of the connection point with this slot number, for the configured port `first`."""
-        return first if self.is_shared or not first else first + slot
-
-
-class MqttListener(ListeningPort, frozen=True):
-    """An additional MQTT port with its own address and certificate. The port also serves WebSocket clients.
-
-    host: The address to listen on. `*` means all IPv4 and IPv6 addresses. A non-loopback address requires `users` and
-    `tls`, or `insecure`.
-    port: Connection point k listens on port + k, unless `client_port.shared` is set.
-    tls: `{certificate: FILE, key: FILE}` enables TLS, as in `client_port.tls`. null serves plain TCP.
-    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`), or without both (true).
-    name: The name by which `listeners` in the users file refers to this listener. null uses the port number.
-    client_certificates: With `optional`, a certificate issued by `tls.client_ca` can replace the password. With
-    `required`, a client needs such a certificate and also logs in. With `identity`, a client needs such a certificate,
-    and its common name replaces the user name and password.
-    ciphers: An OpenSSL cipher list for TLS 1.2, such as `DEFAULT`, for old devices. null uses Python's list, which
-    in most builds has only ciphers with forward secrecy.
-    """
-
-    port: Annotated[int, Meta(ge=1, le=65535)] = 1883
-    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,64}\Z")] | None = None
-    client_certificates: Literal["optional", "required", "identity"] = "optional"
-    ciphers: str | None = None
-
-    @property
-    def label(self) -> str:
-        """The listener's name, or else its port number."""
-        return self.name or str(self.port)
-
-
-class MqttPayload(Settings, frozen=True):
-    """How to convert the payloads of some MQTT topics to attributes (see docs/reference/payloads.md).
-
-    topic: An MQTT topic filter. A level written as `{name}` becomes an attribute.
-    root: The dotted path to the part of a payload that contains the readings.
-    value: The attribute name for a payload that is a single value. `{name}` is replaced by that topic level.
-    preset: Built-in values for the other keys, for one kind of device.
-    format: The payload format. `auto` detects it, and `none` leaves the payload undecoded.
-    attributes: Attributes to copy from a topic level or a path in the payload. Of several paths, the first with a value
-    applies.
-    numbers: The attributes whose text is converted to a number. true converts all text that is clearly a number.
-    lists: false skips the values in lists.
-    timezone: The IANA time zone of a `time` that has no zone.
-    """
-
-    topic: str = ""
-    root: str = ""
-    value: str = "value"
-    preset: PresetName | None = None
-    format: Literal["auto", "json", "senml", "influx", "ultralight", "cbor", "msgpack", "sparkplug", "none"] = "auto"
-    attributes: dict[str, str | list[str]] = {}
-    numbers: bool | list[str] = False
-    lists: bool = True
-    timezone: str = "UTC"
-
-
-class MqttDevices(Settings, frozen=True):
-    """A table that adds attributes, such as a position, to the MQTT messages of the devices that it lists.
-
-    file: A CSV file with one row per device. It is read when the cluster starts.
-    key: The column, and attribute, that identifies a device. By default it is the first column.
-    decimal: The file's decimal mark, if the file is ambiguous.
-    rows: Each device's attributes, by identifier. They are read from `file` if one is given.
-    """
-
-    file: str = ""
-    key: str = ""
-    decimal: Literal[".", ","] | None = None
-    rows: dict[str, dict[str, bool | int | float | str | None]] = {}
-
-
-class MqttSettings(Settings, frozen=True):
-    """The MQTT port, which also serves WebSocket clients, and how payloads are decoded. `mqtt.port` uses the
-    host and TLS settings of `client_port`.
-
-    enabled: false disables the MQTT port and all `listeners`.
-    port: Connection point k listens on port + k, unless `client_port.shared` is set. 0 picks any free port. With null,
-    a loopback `client_port.host` uses 1883 (or any free port if 1883 is in use), and any other host opens no MQTT port.
-    If there are `listeners`, null opens only those.
-    listeners: More MQTT ports, each like `{host: 0.0.0.0, port: 8883, tls: {certificate: FILE, key: FILE}}`.
-    origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
-    from the broker's own host are always allowed.
-    where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
-    disables this prefix.
-    filter_suffix: Whether `?` in a subscription can start a content filter, as in `air/28?no2 > 40`.
-    payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or
-    `{topic: "air/{station}", root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule,
-    the broker detects the format.
-    devices: A CSV file that gives fixed sensors a position and other attributes. The first column identifies the
-    device; `{file: FILE, key: COLUMN}` names another column.
-    separate_copies: Client id patterns (`*` is a wildcard) of clients that receive a separate message for each matching
-    subscription that has an identifier. Node-RED needs this, because it drops messages with several identifiers.
-    keep_alive_s_max: Maximum keep-alive. MQTT 5 clients that request a longer one, or none, are assigned this value.
-    null allows any.
-    sys_interval_s: Interval between updates of the statistics under `$SYS/broker/`.
-    """
-
-    enabled: bool = True
-    port: Port | None = None
-    origins: list[str] = []
-    where: Annotated[str, Meta(pattern="^([^/+#$][^/+#]*)?$")] = "where"
-    payloads: list[MqttPayload] = []
-    separate_copies: list[str] = msgspec.field(default_factory=lambda: ["nodered*"])
-    keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
-    sys_interval_s: Annotated[int, Meta(ge=1)] = 10
-    listeners: list[MqttListener] = []
-    filter_suffix: bool = True
-    devices: str | MqttDevices | None = None
-
-
-class RaySettings(Settings, frozen=True):
-    """How Ray starts and places the cluster's processes.
-
-    address: The address of a running Ray cluster, or `auto`. null starts a local Ray instance that lasts as long as the
-    command.
-    cpus_per_role: CPU cores that each process reserves in an existing Ray cluster. This affects placement, not speed.
-    placement: `spread` distributes a layer across machines, and `pack` keeps it together.
-    lane_host: The address that slices listen on for connections from other slices. null uses loopback with a local Ray
-    instance, otherwise each machine's own address.
-    spares: Idle processes, about 150 MB each, that speed up failover and scale-out by several seconds. With at least
-    one, a standby coordinator runs too. With `store.url`, each machine also keeps enough to take over from another.
-    start_timeout_s: Startup fails if it makes no progress for this long.
-    grow: true lets the autoscaler request nodes from Ray's autoscaler, and drain the nodes that it no longer needs. It
-    requires `address` and a scaling policy.
-    """
-
-    address: str | None = None
-    cpus_per_role: Annotated[float, Meta(gt=0, le=64)] = 0.1
-    placement: Literal["spread", "pack"] = "spread"
-    lane_host: str | None = None
-    spares: Annotated[int, Meta(ge=0, le=64)] = 0
-    start_timeout_s: Positive = 120
-    grow: bool = False
-
-
-class LaneTls(Settings, frozen=True):
-    """PEM files for mutual TLS between the cluster's machines. New connections use the files' current content.
-
-    ca: The certificate of a CA that signs only this cluster's machines, and no clients.
-    certificate: The machine's certificate, valid for both server and client authentication. Its names are not checked.
-    key: The certificate's private key.
-    """
-
-    ca: str
-    certificate: str
-    key: str
-
-
-class LaneSettings(Settings, frozen=True):
-    """The TCP connections between the cluster's own processes (lanes).
-
-    tls: `{ca: FILE, certificate: FILE, key: FILE}` encrypts and authenticates the connections between machines with
-    mutual TLS 1.3. Paths are relative to the configuration file, and the files must exist on every machine. `kittiwake
-    tls new --lanes` creates them.
-    ports: The ports that cluster processes listen on for each other, such as `7500-7599`, for use in firewall rules.
-    Each process on a machine needs one port. null uses any free port.
-    insecure: true allows unencrypted connections between machines. Otherwise a cluster with both `store.url` and
-    `ray.address` requires `tls`.
-    """
-
-    tls: LaneTls | None = None
-    ports: str | None = None
-    insecure: bool = False
-
-    @property
-    def port_numbers(self) -> range:
-        """The ports to try in turn, where 0 means any free port. Empty if `ports` is not a valid range."""
-        if self.ports is None:
-            return range(1)
-        found = re.fullmatch(r" *([1-9][0-9]{0,4}) *[-\N{EN DASH}] *([1-9][0-9]{0,4}) *", self.ports)
-        return range(int(found[1]), int(found[2]) + 1) if found and int(found[2]) <= 65535 else range(0)
-
-
-class StoreSettings(Settings, frozen=True):
-    """The database that holds the cluster's state, so that the state survives the loss of a machine.
-
-    url: A PostgreSQL URL, such as `postgresql://kittiwake@db1,db2/kittiwake?sslmode=verify-full`. Of several hosts, the
-    primary is used. null keeps the state in SQLite files in the data directory.
-    password_file: A file that contains the database password. The path is relative to the configuration file, and the
-    file must exist on every machine.
-    """
-
-    url: Annotated[str, Meta(pattern="^postgres(ql)?://")] | None = None
-    password_file: str | None = None
 
 
 class ClientLimits(Settings, frozen=True):
@@ -627,79 +368,6 @@ class OutputSettings(Settings, frozen=True):
     credentials_file: str | None = None
     backlog_bytes: Positive = 256 << 20
 
-
-class WebReadings(Settings, frozen=True):
-    """The attribute names that the map reads from a publication, and the time zone in which it shows times."""
-
-    station: str = "station"
-    quantity: str = "quantity"
-    time: str = "time"
-    latitude: str = "lat"
-    longitude: str = "lon"
-    timezone: str = "UTC"
-
-
-class WebHistory(Settings, frozen=True):
-    """The history behind the web page's charts. raw_days: number of days for which individual readings are kept."""
-
-    raw_days: Positive = 31
-
-
-class WebSettings(Settings, frozen=True):
-    """The web page: a live map for visitors, and a console for operators.
-
-    enabled: false stops `kittiwake up` from starting the web server.
-    host: The address to listen on. A non-loopback address requires TLS or `insecure`.
-    port: 0 picks any free port. null uses 7380, or any free port if 7380 is in use.
-    tls: `{certificate: FILE, key: FILE}`. null uses `client_port.tls` if `host` is not loopback.
-    insecure: `no-tls` serves plain HTTP on any host, for use behind a proxy that terminates TLS.
-    names: Host names under which the page is served, besides `localhost` and IP addresses.
-    proxies: Addresses or networks of proxies whose `X-Forwarded-For` header is trusted.
-    embed: Sites that may embed the map in a frame, such as `https://city.example`.
-    user: The user that the web server logs in as, if the cluster has users. Visitors see what this user may receive.
-    password_file: A file with that user's secret. null uses `web.secret` in the data directory.
-    ca: A file with the CA certificates used to verify the cluster's certificate. null trusts the certificate in
-    `client_port.tls`.
-    title: The page's heading.
-    readings: The attribute names of a reading, and the page's time zone.
-    limits: A file of limit values in the format of `limits.yaml`. null uses the bundled file.
-    quantities: The quantities that visitors can select. An empty list offers all that have a limit value.
-    outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
-    stations, if any.
-    tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
-    credit: An attribution line below the map, for the sources of data and tiles.
-    history: For how many days charts keep individual readings. Hourly means do not expire.
-    grafana: A Grafana URL that the console links to.
-    viewers: Maximum open pages. Further ones are refused.
-    viewers_per_address: Maximum open pages per client address.
-    """
-
-    enabled: bool = True
-    host: str = "127.0.0.1"
-    port: Port | None = None
-    tls: TlsFiles | None = None
-    insecure: Literal["no-tls"] | None = None
-    names: list[Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]+\Z")]] = []
-    proxies: list[str] = []
-    embed: list[Annotated[str, Meta(pattern=r"^https?://[A-Za-z0-9*.:-]+/?\Z")]] = []
-    user: str = "portal"
-    password_file: str | None = None
-    ca: str | None = None
-    title: str | None = None
-    readings: WebReadings = WebReadings()
-    limits: str | None = None
-    quantities: list[Annotated[str, Meta(min_length=1, max_length=256)]] = []
-    outline: str | None = None
-    tiles: Annotated[str, Meta(pattern=r"^https?://(\{s\}\.)?[A-Za-z0-9.:-]+/\S+\Z")] | None = None
-    credit: str | None = None
-    history: WebHistory = WebHistory()
-    grafana: Annotated[str, Meta(pattern="^https?://")] | None = None
-    viewers: Positive = 2000
-    viewers_per_address: Positive = 200
-
-
-SHIPPED_OUTLINES = ("madrid", "laro")
-"""Values of `web.outline` that name a bundled map instead of a file."""
 
 LOCAL_OUTPUT = OutputSettings(path="output", retention_age_s=7 * 86_400)
 """The output log settings that apply when there is no configuration file.

@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.config import Config
-from cluster.config.sections import MqttDevices
+from cluster.config.listeners import MqttDevices
 from cluster.errors import ConfigError
 from cluster.language.normal import Value
 from cluster.payloads.degrees import DEGREES_MAX, degrees_of

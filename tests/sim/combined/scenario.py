@@ -14,7 +14,8 @@ from unittest.mock import patch
 import msgspec
 
 from cluster.config import Config, Layers, MqttSettings
-from cluster.config.sections import ClientLimits, MqttPayload
+from cluster.config.listeners import MqttPayload
+from cluster.config.sections import ClientLimits
 from cluster.messages import EXIT_POINT, MATCHER, OperatorRequest
 from cluster.users.document import encode
 from tests.sim.client import require

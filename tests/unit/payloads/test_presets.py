@@ -6,7 +6,7 @@ from typing import get_args
 import pytest
 
 from cluster.config import load_config
-from cluster.config.sections import MqttPayload, PresetName
+from cluster.config.listeners import MqttPayload, PresetName
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import ConfigError
 from cluster.payloads.presets import PRESETS

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from cluster.config import Config, MqttSettings
-from cluster.config.sections import MqttPayload
+from cluster.config.listeners import MqttPayload
 from cluster.errors import NotPermittedError, RejectedError
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, Will
 from cluster.mqtt.payloads import PayloadReader, PayloadRule

@@ -1,0 +1,15 @@
+"""The base class of the configuration's sections, and the types of value that several of them use."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+Port = Annotated[int, Meta(ge=0, le=65535)]
+Positive = Annotated[int, Meta(ge=1)]
+
+
+class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Base class of all configuration sections. Rejects unknown keys, so that misspellings are reported."""

@@ -1,0 +1,198 @@
+"""The settings of the ports that SDK and MQTT clients connect to."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from cluster.config.base import Port, Settings
+from cluster.loopback import is_loopback
+
+PresetName = Literal[
+    "the-things-stack", "chirpstack", "zigbee2mqtt", "tasmota", "shelly", "owntracks", "sensor.community", "fiware"
+]
+ALL_INTERFACES = "*"
+"""The host that stands for all IPv4 and IPv6 addresses."""
+
+
+class TlsFiles(Settings, frozen=True):
+    """PEM files for TLS. Each connection point reads them on its own machine, and reloads them within a minute of a
+    change.
+
+    certificate: The server certificate, followed by any intermediate certificates.
+    key: The certificate's private key. The file must have mode 0600.
+    client_ca: CA certificates. A client with a certificate issued by one of them can log in without a password.
+    client_crl: The certificate revocation lists of those CAs. A revoked client certificate is refused.
+    """
+
+    certificate: str
+    key: str
+    client_ca: str | None = None
+    client_crl: str | None = None
+
+
+class ListeningPort(Settings, frozen=True):
+    """The settings that `client_port` and each entry of `mqtt.listeners` have in common."""
+
+    host: str = "127.0.0.1"
+    port: Port = 7400
+    tls: TlsFiles | None = None
+    insecure: bool | Literal["no-users", "no-tls"] = False
+
+    @property
+    def needs_users(self) -> bool:
+        """Whether this port requires authentication, because other hosts can reach it.
+
+        If so, the cluster does not start without users. `insecure` lifts the requirement.
+        """
+        return not is_loopback(self.host) and self.insecure not in (True, "no-users")
+
+    @property
+    def needs_tls(self) -> bool:
+        """Whether the port would be exposed to other hosts without TLS, which prevents the cluster from starting."""
+        return self.tls is None and not is_loopback(self.host) and self.insecure not in (True, "no-tls")
+
+
+class ClientPort(ListeningPort, frozen=True):
+    """The port for SDK clients.
+
+    host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
+    `insecure`.
+    port: Connection point k listens on port + k, unless the ports are `shared`. 0 picks any free port.
+    tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
+    issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a
+    connection point, and are reloaded within a minute of a change. `kittiwake tls new` creates files for testing.
+    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
+    terminates TLS), or without both (true).
+    shared: true makes all connection points listen on the same `port`, `mqtt.port` and `mqtt.listeners` ports, also on
+    one machine (Linux only). A client is forwarded to its durable session inside the cluster instead of redirected.
+    advertise: The `HOST:PORT` at which SDK clients reach the cluster: a load balancer, or a name with several
+    addresses. Clients are given no other address. It implies `shared`.
+    proxies: Addresses or networks of load balancers whose PROXY protocol header (version 1 or 2) is trusted, on the SDK
+    port and all MQTT ports.
+    ready_port: A port on `host` that answers `GET /ready` in plain HTTP, with 200 while a connection point on that
+    machine can serve clients. It requires shared ports. null opens no such port.
+    """
+
+    shared: bool = False
+    advertise: str | None = None
+    proxies: list[str] = []
+    ready_port: Annotated[int, Meta(ge=1, le=65535)] | None = None
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether all connection points listen on the same ports."""
+        return self.shared or self.advertise is not None
+
+    def port_of(self, first: int, slot: int) -> int:
+        """Return the port of the connection point with this slot number, for the configured port `first`."""
+        return first if self.is_shared or not first else first + slot
+
+
+class MqttListener(ListeningPort, frozen=True):
+    """An additional MQTT port with its own address and certificate. The port also serves WebSocket clients.
+
+    host: The address to listen on. `*` means all IPv4 and IPv6 addresses. A non-loopback address requires `users` and
+    `tls`, or `insecure`.
+    port: Connection point k listens on port + k, unless `client_port.shared` is set.
+    tls: `{certificate: FILE, key: FILE}` enables TLS, as in `client_port.tls`. null serves plain TCP.
+    insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`), or without both (true).
+    name: The name by which `listeners` in the users file refers to this listener. null uses the port number.
+    client_certificates: With `optional`, a certificate issued by `tls.client_ca` can replace the password. With
+    `required`, a client needs such a certificate and also logs in. With `identity`, a client needs such a certificate,
+    and its common name replaces the user name and password.
+    ciphers: An OpenSSL cipher list for TLS 1.2, such as `DEFAULT`, for old devices. null uses Python's list, which
+    in most builds has only ciphers with forward secrecy.
+    """
+
+    port: Annotated[int, Meta(ge=1, le=65535)] = 1883
+    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,64}\Z")] | None = None
+    client_certificates: Literal["optional", "required", "identity"] = "optional"
+    ciphers: str | None = None
+
+    @property
+    def label(self) -> str:
+        """The listener's name, or else its port number."""
+        return self.name or str(self.port)
+
+
+class MqttPayload(Settings, frozen=True):
+    """How to convert the payloads of some MQTT topics to attributes (see docs/reference/payloads.md).
+
+    topic: An MQTT topic filter. A level written as `{name}` becomes an attribute.
+    root: The dotted path to the part of a payload that contains the readings.
+    value: The attribute name for a payload that is a single value. `{name}` is replaced by that topic level.
+    preset: Built-in values for the other keys, for one kind of device.
+    format: The payload format. `auto` detects it, and `none` leaves the payload undecoded.
+    attributes: Attributes to copy from a topic level or a path in the payload. Of several paths, the first with a value
+    applies.
+    numbers: The attributes whose text is converted to a number. true converts all text that is clearly a number.
+    lists: false skips the values in lists.
+    timezone: The IANA time zone of a `time` that has no zone.
+    """
+
+    topic: str = ""
+    root: str = ""
+    value: str = "value"
+    preset: PresetName | None = None
+    format: Literal["auto", "json", "senml", "influx", "ultralight", "cbor", "msgpack", "sparkplug", "none"] = "auto"
+    attributes: dict[str, str | list[str]] = {}
+    numbers: bool | list[str] = False
+    lists: bool = True
+    timezone: str = "UTC"
+
+
+class MqttDevices(Settings, frozen=True):
+    """A table that adds attributes, such as a position, to the MQTT messages of the devices that it lists.
+
+    file: A CSV file with one row per device. It is read when the cluster starts.
+    key: The column, and attribute, that identifies a device. By default it is the first column.
+    decimal: The file's decimal mark, if the file is ambiguous.
+    rows: Each device's attributes, by identifier. They are read from `file` if one is given.
+    """
+
+    file: str = ""
+    key: str = ""
+    decimal: Literal[".", ","] | None = None
+    rows: dict[str, dict[str, bool | int | float | str | None]] = {}
+
+
+class MqttSettings(Settings, frozen=True):
+    """The MQTT port, which also serves WebSocket clients, and how payloads are decoded. `mqtt.port` uses the
+    host and TLS settings of `client_port`.
+
+    enabled: false disables the MQTT port and all `listeners`.
+    port: Connection point k listens on port + k, unless `client_port.shared` is set. 0 picks any free port. With null,
+    a loopback `client_port.host` uses 1883 (or any free port if 1883 is in use), and any other host opens no MQTT port.
+    If there are `listeners`, null opens only those.
+    listeners: More MQTT ports, each like `{host: 0.0.0.0, port: 8883, tls: {certificate: FILE, key: FILE}}`.
+    origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
+    from the broker's own host are always allowed.
+    where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
+    disables this prefix.
+    filter_suffix: Whether `?` in a subscription can start a content filter, as in `air/28?no2 > 40`.
+    payloads: Rules for converting payloads to attributes, each like `{preset: tasmota}` or
+    `{topic: "air/{station}", root: data, numbers: true}`. The first rule whose `topic` matches applies. Without a rule,
+    the broker detects the format.
+    devices: A CSV file that gives fixed sensors a position and other attributes. The first column identifies the
+    device; `{file: FILE, key: COLUMN}` names another column.
+    separate_copies: Client id patterns (`*` is a wildcard) of clients that receive a separate message for each matching
+    subscription that has an identifier. Node-RED needs this, because it drops messages with several identifiers.
+    keep_alive_s_max: Maximum keep-alive. MQTT 5 clients that request a longer one, or none, are assigned this value.
+    null allows any.
+    sys_interval_s: Interval between updates of the statistics under `$SYS/broker/`.
+    """
+
+    enabled: bool = True
+    port: Port | None = None
+    origins: list[str] = []
+    where: Annotated[str, Meta(pattern="^([^/+#$][^/+#]*)?$")] = "where"
+    payloads: list[MqttPayload] = []
+    separate_copies: list[str] = msgspec.field(default_factory=lambda: ["nodered*"])
+    keep_alive_s_max: Annotated[int, Meta(ge=1, le=65_535)] | None = None
+    sys_interval_s: Annotated[int, Meta(ge=1)] = 10
+    listeners: list[MqttListener] = []
+    filter_suffix: bool = True
+    devices: str | MqttDevices | None = None

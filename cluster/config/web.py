@@ -1,0 +1,84 @@
+"""The settings of the web interface."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from cluster.config.base import Port, Positive, Settings
+from cluster.config.listeners import TlsFiles
+
+
+class WebReadings(Settings, frozen=True):
+    """The attribute names that the map reads from a publication, and the time zone in which it shows times."""
+
+    station: str = "station"
+    quantity: str = "quantity"
+    time: str = "time"
+    latitude: str = "lat"
+    longitude: str = "lon"
+    timezone: str = "UTC"
+
+
+class WebHistory(Settings, frozen=True):
+    """The history behind the web page's charts. raw_days: number of days for which individual readings are kept."""
+
+    raw_days: Positive = 31
+
+
+class WebSettings(Settings, frozen=True):
+    """The web page: a live map for visitors, and a console for operators.
+
+    enabled: false stops `kittiwake up` from starting the web server.
+    host: The address to listen on. A non-loopback address requires TLS or `insecure`.
+    port: 0 picks any free port. null uses 7380, or any free port if 7380 is in use.
+    tls: `{certificate: FILE, key: FILE}`. null uses `client_port.tls` if `host` is not loopback.
+    insecure: `no-tls` serves plain HTTP on any host, for use behind a proxy that terminates TLS.
+    names: Host names under which the page is served, besides `localhost` and IP addresses.
+    proxies: Addresses or networks of proxies whose `X-Forwarded-For` header is trusted.
+    embed: Sites that may embed the map in a frame, such as `https://city.example`.
+    user: The user that the web server logs in as, if the cluster has users. Visitors see what this user may receive.
+    password_file: A file with that user's secret. null uses `web.secret` in the data directory.
+    ca: A file with the CA certificates used to verify the cluster's certificate. null trusts the certificate in
+    `client_port.tls`.
+    title: The page's heading.
+    readings: The attribute names of a reading, and the page's time zone.
+    limits: A file of limit values in the format of `limits.yaml`. null uses the bundled file.
+    quantities: The quantities that visitors can select. An empty list offers all that have a limit value.
+    outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
+    stations, if any.
+    tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
+    credit: An attribution line below the map, for the sources of data and tiles.
+    history: For how many days charts keep individual readings. Hourly means do not expire.
+    grafana: A Grafana URL that the console links to.
+    viewers: Maximum open pages. Further ones are refused.
+    viewers_per_address: Maximum open pages per client address.
+    """
+
+    enabled: bool = True
+    host: str = "127.0.0.1"
+    port: Port | None = None
+    tls: TlsFiles | None = None
+    insecure: Literal["no-tls"] | None = None
+    names: list[Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]+\Z")]] = []
+    proxies: list[str] = []
+    embed: list[Annotated[str, Meta(pattern=r"^https?://[A-Za-z0-9*.:-]+/?\Z")]] = []
+    user: str = "portal"
+    password_file: str | None = None
+    ca: str | None = None
+    title: str | None = None
+    readings: WebReadings = WebReadings()
+    limits: str | None = None
+    quantities: list[Annotated[str, Meta(min_length=1, max_length=256)]] = []
+    outline: str | None = None
+    tiles: Annotated[str, Meta(pattern=r"^https?://(\{s\}\.)?[A-Za-z0-9.:-]+/\S+\Z")] | None = None
+    credit: str | None = None
+    history: WebHistory = WebHistory()
+    grafana: Annotated[str, Meta(pattern="^https?://")] | None = None
+    viewers: Positive = 2000
+    viewers_per_address: Positive = 200
+
+
+SHIPPED_OUTLINES = ("madrid", "laro")
+"""Values of `web.outline` that name a bundled map instead of a file."""
