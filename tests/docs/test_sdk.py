@@ -13,7 +13,7 @@ from tests.unit.conversation import conversation
 
 def example(phrase: str) -> str:
     """Return the one example that holds the phrase, without what it would connect with."""
-    examples = manual.blocks(manual.page("reference/sdk.md"), "python")
+    examples = manual.blocks(manual.page("reference/sdk.md") + manual.page("reference/durable-sessions.md"), "python")
     found = [code for code in examples if phrase in code]
     assert len(found) == 1
     return found[0].replace("from kittiwake import connect\n", "")
