@@ -174,10 +174,10 @@ class LeaseSuccession:
 
     def begin(self, address: tuple[str, int], store_wait: StoreWait) -> None:
         self._outage.report_to(store_wait)
-        self._change(port=address[1])
+        self._change(self._held._replace(port=address[1]))
 
-    def _change(self, **fields: str | int) -> None:
-        self._held = self._held._replace(**fields)  # type: ignore[arg-type]
+    def _change(self, lease: Lease) -> None:
+        self._held = lease
         self._renew_now.set()
 
     async def _keep_renewing(self) -> None:
@@ -214,18 +214,18 @@ class LeaseSuccession:
         if self._standby is None or not self._standby.ready or self._store.pending or self._outage:
             return False
         log.warning("the coordinator hands over to a standby")
-        self._change(released=True)
+        self._change(self._held._replace(released=True))
         self._renewing.add_done_callback(lambda _: self._leave(SystemExit("handed over")))
         return True
 
     async def end(self) -> None:
-        self._change(run="")
+        self._change(self._held._replace(run=""))
         writes = {self._calls.submit(lambda: self._table.renew(self._held))}
         await asyncio.wait(writes | (set() if self._store is None else self._store.pending), timeout=END_S)
 
     async def release(self) -> None:
         if self._renewing is not None:
-            self._change(released=True)
+            self._change(self._held._replace(released=True))
             await asyncio.wait([self._renewing], timeout=END_S)
             self._renewing.cancel()
         self._calls.close(self._table.close)

@@ -161,7 +161,7 @@ class RaySupervisor:
     async def _report_loading(self, peer: Peer, incarnation: int, actor: Any) -> None:
         """Periodically tell the coordinator that a starting process is still making progress.
 
-        Progress is judged by CPU use. On a busy host, starting can take minutes. A process that waits for the store
+        Progress is measured by CPU use. On a busy host, starting can take minutes. A process that waits for the store
         is not timed out either.
         """
         before_s = 0.0

@@ -26,6 +26,8 @@ MARKER = "reading-in-the-clear"
 """A text in every reading, to search for in captured packets."""
 INTERVAL_S = 0.1
 """The time between an acknowledgement and a publisher's next reading. No measured pause is shorter."""
+RECONNECT_S: Any = 0.5
+"""The delay before an MQTT device reconnects. paho accepts fractions, although it annotates whole seconds."""
 EXPIRES_S = 86_400
 
 SDK_PUBLISHERS = ("sdk-0", "sdk-1")
@@ -117,11 +119,11 @@ class Clients:
                 await asyncio.sleep(INTERVAL_S)
 
     async def _connect_mqtt(self, name: str) -> paho.Client:
-        """Connect a device with a persistent session, which reconnects half a second after losing its connection."""
+        """Connect a device with a persistent session, which reconnects by itself."""
         client = paho.Client(CallbackAPIVersion.VERSION2, name, clean_session=False)
         client.username_pw_set(USER, self._password)
         client.tls_set(self._ca)
-        client.reconnect_delay_set(0.5, 0.5)  # type: ignore[arg-type]  # paho annotates whole seconds
+        client.reconnect_delay_set(RECONNECT_S, RECONNECT_S)
         client.connect_async(PUBLIC_ADDRESS, MQTT_PORT)
         client.loop_start()
         while not client.is_connected():

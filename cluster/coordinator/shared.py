@@ -61,7 +61,7 @@ class SharedState:
     def silent(self, record: SliceRecord) -> bool:
         """Return whether a broker process, or its machine, has been silent for long enough to be considered dead.
 
-        While a machine is quiet its slices are not judged one by one, so that all of them die in the same instant.
+        The slices of a quiet machine are not checked one by one, so that all of them die in the same instant.
         """
         silence_ms = self.machines.silence_ms(record)
         if silence_ms is None:
