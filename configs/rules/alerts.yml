@@ -256,9 +256,9 @@ groups:
         annotations:
           summary: "PostgreSQL is unreachable, full or read-only"
           description: >-
-            Durable sessions, valid publications and their publishers are waiting, as are scaling and recovery. No
-            acknowledged data is lost, and work resumes when the database returns. `kittiwake status` names the waiting
-            processes, and their log gives the error.
+            Durable sessions, valid publications, the matched output and their publishers are waiting, as are scaling
+            and recovery. No acknowledged data is lost, and work resumes when the database returns. `kittiwake status`
+            names the waiting processes, and their log gives the error.
       # A single failed write is retried. More than one failure per minute for five minutes suggests a broken disk or
       # mount.
       - alert: KittiwakeOutputFails
