@@ -7,7 +7,7 @@ durable subscribers writes nothing. A connection point therefore needs a recent 
     the store       it reports that no newer process has taken over the slot
     all machines    each machine of the cluster accepts a probe, so none regards this machine as silent
 
-Either is enough, so traffic continues while only the store or only the coordinator is away.
+Either is enough, so the fence stays open while only the store or only the coordinator is away.
 
     open      the last confirmation is younger than half of `timing.machine_lost_ms`
     holding   output to clients is held back, and is sent if a confirmation arrives

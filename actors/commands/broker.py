@@ -38,7 +38,7 @@ WATCH_S = 1.0
 SILENCE_S = 30.0
 """How long the coordinator may be unreachable, for example during a restart, before `up` stops the cluster."""
 MOVING_S = 180.0
-"""The same limit on an external Ray cluster, where Ray must first detect that the coordinator's machine is dead."""
+"""How long `up` waits for an unreachable coordinator on an external Ray cluster, where it may be changing machines."""
 SETTLING_S = 30.0
 """How long `up` waits for a new cluster's standby coordinator and web page before it reports their absence."""
 

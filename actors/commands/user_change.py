@@ -99,7 +99,7 @@ async def change(config: Config, edit: Edit, secret: str | None = None, user: st
 async def change_stored(
     config: Config, edit: Callable[[StoredUsers], StoredUsers], secret: str | None = None, user: str | None = None
 ) -> None:
-    """Like `change`, for a cluster with a store."""
+    """Edit the users in the store, and send them to the cluster if it is running. `change` describes the arguments."""
 
     def validated(before: StoredUsers) -> StoredUsers:
         after = edit(before)

@@ -40,7 +40,7 @@ class Proxies:
     async def header_of(self, accepted: socket.socket, *, is_required: bool = True) -> ProxyHeader | None:
         """Consume and return the connection's header. Return None if the caller must close the connection.
 
-        That is the case for a missing or invalid header, and for a health check that sends nothing else.
+        The result is None for a missing or invalid header, and for a health check that sends nothing else.
 
         Args:
             is_required: Refuse a listed address that sends no header. Pass False only if the address is not used.

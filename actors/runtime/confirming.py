@@ -74,7 +74,7 @@ class Confirming:
 
 
 def fence_in(shell: Shell, role: Role, config: Config, incarnation: int) -> None:
-    """Put the fence around a connection point that has acquired its slot in the store."""
+    """Wrap a connection point in a `Fence`, and start requesting confirmations. The process must own its slot."""
     from actors.storage.postgres_sessions import SlotOwner  # needs psycopg
 
     fence = shell.handler = Fence(role, config)

@@ -35,7 +35,7 @@ class RayFacts:
         return facts
 
     def _has_redis(self, head: str) -> bool | None:
-        """Ray has no API for its storage, so a task reads the environment of the head, once for each head."""
+        """Return whether the head uses Redis, or None if unknown. Ray has no API, so a task reads its environment."""
         ray = _ray()
 
         def probe() -> bool:  # a local function is sent by value, so the head need not import Kittiwake

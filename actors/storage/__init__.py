@@ -3,13 +3,13 @@
 database       opens SQLite files, and runs transactions
 postgres       connects to PostgreSQL, and fences its writers
 postgres_connection  one connection to the primary: atomic calls, and the detection of a failover
-store          the coordinator's state and its history of operations
-postgres_coordinator  the same state in PostgreSQL
+store          the coordinator's state and its history of operations, in SQLite
+postgres_coordinator  the coordinator's state in PostgreSQL
 lease          records which coordinator is active, and its address
 store_calls    runs the coordinator's calls to the store off its event loop
 session_stores selects the store of a connection point's durable sessions, valid publications and dead letters
-session_store  that store in SQLite
-postgres_sessions  that store in PostgreSQL
+session_store  the sessions in SQLite
+postgres_sessions  the sessions in PostgreSQL
 session_tables the tables and rows that both stores have
 session_writer commits write batches to either store, on a thread
 session_import copies the sessions from SQLite to PostgreSQL

@@ -36,7 +36,7 @@ _READ = (f"SELECT {_COLUMNS} FROM lease", ())
 
 
 class ClusterEnded(KittiwakeError):
-    """The launch of the cluster that the caller belongs to has been stopped, or replaced by a later launch."""
+    """The caller's cluster has been stopped, or has been started again with another secret."""
 
 
 class CoordinatorAddress(NamedTuple):

@@ -223,7 +223,7 @@ class StoreOutput:
 
 
 class StoreLog:
-    """An OwnedLog in the store."""
+    """The log of one exit point (`OwnedLog`), whose write-ahead files and manifest are in PostgreSQL."""
 
     def __init__(self, output: StoreOutput, store: StoreDisk, writer: SlotWriter, retry: Retry) -> None:
         self.writer = writer

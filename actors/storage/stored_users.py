@@ -110,7 +110,7 @@ def _unapplied(config: Config, stored: StoredUsers) -> list[str]:
 
 
 def local_users_warning(config: Config) -> list[str]:
-    """Return a warning if the store lacks this machine's users file. Returns none if the store cannot be read."""
+    """Return a warning if this machine's users file is not in the store, or no lines if the store is unreadable."""
     if config.store.url is None or not config.users_file.exists():
         return []
     try:

@@ -12,6 +12,8 @@ supervisor          starts, monitors and stops slices
 spares              the pool of preloaded slice processes
 spare_pools         one such pool for each machine
 node_watch          lists and probes the machines
+draining            the parts of a drain that need Ray or the lease
 autoscaling         runs the autoscaler in the coordinator's process
+growing             requests nodes from Ray, and has unneeded ones drained
 processes           Ray options and process setup for all actors
 """

@@ -40,7 +40,7 @@ log = logging.getLogger("kittiwake")
 
 
 class LeaseSuccession:
-    """The `Succession` of a cluster with `store.url`.
+    """One coordinator process's part in the election (`Succession`), for a cluster with `store.url`.
 
     Args:
         leave: Ends the process. Called when it has lost or handed over the lease.

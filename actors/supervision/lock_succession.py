@@ -48,7 +48,7 @@ log = logging.getLogger("kittiwake")
 
 
 class LockSuccession:
-    """The `Succession` of a cluster that keeps its state in the data directory.
+    """One coordinator process's part in the election (`Succession`), for a cluster without a store.
 
     Args:
         nodes_alive: Returns the ids of the live Ray nodes. Blocking.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class StandbyActors(NamedTuple):
-    """What is needed to keep a standby coordinator running. The first four functions call Ray, and block."""
+    """The callbacks with which an election manages its standbys. `find`, `make`, `kill` and `names` block on Ray."""
 
     find: Callable[[str], Any]
     """Returns the actor with the given name, or raises ValueError."""

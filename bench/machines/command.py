@@ -7,7 +7,8 @@ Ray's head and three nodes run in namespaces of their own and share no directory
 SeaweedFS run beside them. The SDK and MQTT clients can reach only HAProxy. See faults.py for the faults. A fault lasts
 until every subscriber receives from every publisher again, and the next begins when the cluster has repaired itself.
 
-    pause_s       the longest gap between one publisher's readings at one subscriber, until the fault is repaired
+    pause_s       the longest gap between one publisher's readings at one subscriber, until the fault is repaired;
+                  for the fault `store`, the gap after PostgreSQL has restarted, without the outage itself
     return_s      the same after the repair, while the machine rejoins and gets its share of the processes
     lost          acknowledged readings that a subscriber never received
     duplicated    repeated deliveries without the `redelivered` flag or MQTT's DUP flag

@@ -34,7 +34,10 @@ class Stream:
 
 
 class Ledger:
-    """The clients' threads only append to the ledger, so another thread can read copies of its collections."""
+    """The readings that each publisher sent and each subscriber received.
+
+    The clients' threads only append to the ledger, so another thread can read copies of its collections.
+    """
 
     def __init__(self, publishers: Iterable[str], subscribers: Iterable[str]) -> None:
         self.sent = {name: Sent() for name in publishers}
@@ -62,7 +65,7 @@ class Ledger:
         return counts
 
     def pause_s(self, begin: float, end: float) -> float:
-        """Return the longest time between `begin` and `end` in which any subscriber got nothing from any publisher."""
+        """Return the longest gap, between `begin` and `end`, in the readings of one publisher at one subscriber."""
         longest = 0.0
         for stream in self.streams.values():
             times = [begin, *(one for one in list(stream.arrivals.values()) if begin < one < end), end]

@@ -7,6 +7,8 @@ web         the settings of the web interface
 base        the base class of all sections
 documents   convert any YAML file to typed settings, with readable errors
 checks      find settings that contradict each other
+ports       find collisions between the ports of connection points
+mqtt_limits derive the size and time limits of MQTT clients
 loading     load a file as a Config
 """
 

@@ -7,7 +7,8 @@ strictly by sequence number.
 Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
 while the originals are in flight. Both reach the same exit point, because it is chosen by publisher. Each path is
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
-acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`).
+acknowledged but not delivered. Without a matched output, a batch that holds only device readings needs no state per
+publisher (`rounds.py`).
 
 View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
 nothing that precedes it can still arrive:

@@ -4,6 +4,7 @@ frames       the protocol between clients and connection points
 content      the opaque payload and MQTT properties that a publication carries beside its attributes
 results      how the result of a defined condition is encoded as attributes
 mqtt_state   the stored packet identifiers and will of a persistent MQTT session
+proxy_header the header in which a load balancer reports a client's address
 codec        encoding, decoding and framing
 lane         the link between two processes, with sequence numbers, acknowledgements and retransmission
 columns      arrays of integers packed into bytes

@@ -12,7 +12,7 @@ import random
 STEADY_S = 10.0
 """A connection that lasted this long resets the backoff."""
 WORKING_S = 1.0
-"""A connection that lasted this long has worked, so its loss is taken for a failover."""
+"""A connection that lasted this long has worked, so its loss counts as the start of a failover."""
 FAILOVER_S, FAILOVER_DELAY_S = 15.0, 0.5
 """How long after the loss of a working connection the delay is limited, and that limit."""
 OVERLOAD_CODES = frozenset({"login", "too_many"})

@@ -9,6 +9,7 @@ turns              schedules the clients' frames fairly
 authentication     checks credentials, and delays refusals
 login              validates Hello and attaches a session
 sessions           creates sessions and sends Welcome
+takeovers          orders an MQTT client's new connection after its old one
 admission          throttles accepting after failed connections
 refusal_log        a rate-limited log of refused clients
 sweep              spreads periodic work over the ticks of a second
