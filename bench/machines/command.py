@@ -17,7 +17,8 @@ until every subscriber receives from every publisher again, and the next begins 
     missing       readings that an offline session, the retained readings or the matched output lack at the end
     capture       readings found in the packets between machines, and as a control in those to PostgreSQL (no TLS)
 
-The exit status is 1 if a reading was lost, missing, duplicated, out of order or visible between machines.
+The exit status is 1 if a reading was lost, missing, duplicated, out of order or visible between machines, or if the
+capture did not work.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class Trial:
         return {
             "faults": rows,
             "acknowledged": sum(marks[-1].values()),
-            **self._ledger.count(marks[0], marks[-1]),
+            **self._ledger.count(dict.fromkeys(self._ledger.sent, 0), marks[-1]),
             "missing": missing,
             "capture": {name: capture.stop() for name, capture in captures.items()},
         }
@@ -181,8 +182,9 @@ def _is_whole(status: dict[str, Any], node_count: int) -> bool:
 
 
 def has_failed(results: dict[str, Any]) -> bool:
-    visible = results["capture"]["between_machines"]["readings"]
-    return any([*(results[key] for key in WRONG), *results["missing"].values(), visible])
+    between, control = results["capture"]["between_machines"], results["capture"]["to_postgresql"]
+    is_blind = not between["bytes"] or not control["readings"]  # a failed tcpdump finds no readings either
+    return any([*(results[key] for key in WRONG), *results["missing"].values(), between["readings"], is_blind])
 
 
 def main() -> int:
