@@ -31,18 +31,22 @@ RECONNECT_S: Any = 0.5
 EXPIRES_S = 86_400
 
 SDK_PUBLISHERS = ("sdk-0", "sdk-1")
+BURST_PUBLISHER, BURST = "burst", 10
+"""This SDK publisher sends BURST readings at a time, so that a fault can interrupt a batch."""
 MQTT_PUBLISHERS = {"qos-1": 1, "qos-2": 2}
 SDK_SUBSCRIBERS = ("durable-0", "durable-1", "durable-2")
 MQTT_SUBSCRIBERS = ("persistent",)
-RARE = 50
-"""Every RARE-th reading of an SDK publisher is retained, and queued for a session that is offline until the end."""
+RARE = 5
+"""Every RARE-th reading of the SDK_PUBLISHERS is retained, and queued for a session that is offline until the end."""
 
 
 class Clients:
     """Runs the clients on a thread of their own, in the clients' network namespace."""
 
     def __init__(self) -> None:
-        self.ledger = Ledger([*SDK_PUBLISHERS, *MQTT_PUBLISHERS], [*SDK_SUBSCRIBERS, *MQTT_SUBSCRIBERS])
+        self.ledger = Ledger(
+            [*SDK_PUBLISHERS, BURST_PUBLISHER, *MQTT_PUBLISHERS], [*SDK_SUBSCRIBERS, *MQTT_SUBSCRIBERS]
+        )
         self._loop = asyncio.new_event_loop()
         self._stack = contextlib.AsyncExitStack()
         self._tasks: list[asyncio.Task[None]] = []
@@ -86,6 +90,7 @@ class Clients:
         for name in MQTT_SUBSCRIBERS:
             await self._subscribe_mqtt(name)
         self._publishers += [asyncio.create_task(self._publish(name)) for name in SDK_PUBLISHERS]
+        self._publishers.append(asyncio.create_task(self._publish_bursts()))
         self._publishers += [asyncio.create_task(self._publish_mqtt(*device)) for device in MQTT_PUBLISHERS.items()]
 
     async def _finish(self, timeout_s: float) -> dict[str, int]:
@@ -116,6 +121,15 @@ class Clients:
                 is_rare = number % RARE == 0
                 await client.publish(_reading(name, number) | {"rare": is_rare}, valid_for=math.inf if is_rare else 0)
                 self.ledger.sent[name].acknowledged += 1
+                await asyncio.sleep(INTERVAL_S)
+
+    async def _publish_bursts(self) -> None:
+        sent = self.ledger.sent[BURST_PUBLISHER]
+        async with self._connect(BURST_PUBLISHER) as client:
+            while self._is_publishing:
+                numbers = range(sent.acknowledged, sent.acknowledged + BURST)
+                await client.publish_many(_reading(BURST_PUBLISHER, number) for number in numbers)
+                sent.acknowledged += BURST
                 await asyncio.sleep(INTERVAL_S)
 
     async def _connect_mqtt(self, name: str) -> paho.Client:

@@ -53,7 +53,7 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--faults", type=int, default=33, help="how many faults of the standard schedule to inject")
     parser.add_argument("--plan", help="faults as KIND:HOST,...; HOST is head, node1, node2, node3 or coordinator")
-    parser.add_argument("--hold", type=float, default=5.0, help="the shortest duration of a fault, in seconds")
+    parser.add_argument("--hold", type=float, default=15.0, help="the shortest duration of a fault, in seconds")
     parser.add_argument("--timeout", type=float, default=120.0, help="how long to wait for each step, in seconds")
     parser.add_argument("--logs", type=Path, help="a new folder in which to keep the hosts' logs and disks")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")

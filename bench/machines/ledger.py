@@ -26,7 +26,10 @@ class Stream:
     repeats: list[tuple[int, bool]] = field(default_factory=list)
     """The number and `redelivered` flag of each further delivery."""
 
+    highest: int = -1
+
     def add(self, number: int, redelivered: bool) -> None:
+        self.highest = max(self.highest, number)
         if number in self.arrivals:
             self.repeats.append((number, redelivered))
         else:
@@ -49,7 +52,7 @@ class Ledger:
 
     def has_passed(self, mark: dict[str, int]) -> bool:
         """Return whether every subscriber has received, from every publisher, a reading sent after `mark`."""
-        return all(max(list(stream.arrivals), default=-1) > mark[name] for (_, name), stream in self.streams.items())
+        return all(stream.highest > mark[name] for (_, name), stream in self.streams.items())
 
     def count(self, first: dict[str, int], last: dict[str, int]) -> dict[str, int]:
         """Count the faulty deliveries of the readings that were acknowledged between two marks."""
