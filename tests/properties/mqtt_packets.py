@@ -100,7 +100,7 @@ def draw_packet(kind: PacketType, version: int, rng: random.Random, *, to_server
         )
     if kind is PacketType.CONNACK:
         reason = reason if five else Reason(rng.choice(_CONNACK_3))
-        return made(not reason and rng.random() < 0.5, reason, properties)
+        return made(not reason and rng.random() < 0.5 and version > 3, reason, properties)
     if kind is PacketType.SUBSCRIBE:
         requests = []
         for _ in range(rng.randint(1, 4)):
