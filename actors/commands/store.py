@@ -41,8 +41,8 @@ def store() -> None:
 def import_(config_path: str | None, directory: Path | None, output_folder: Path | None) -> None:
     """Copy a stopped cluster's data directory to the empty database that store.url names.
 
-    Everything that is copied is read back and compared. The data directory is not changed. If the import is
-    interrupted, run it again.
+    Everything that is copied is read back and compared. No existing file in the data directory is changed. If the
+    import is interrupted, run it again.
 
     \b
     kittiwake store import --config cluster.yaml

@@ -70,8 +70,8 @@ class ClientPort(ListeningPort, frozen=True):
     one machine (Linux only). A client is forwarded to its durable session inside the cluster instead of redirected.
     advertise: The `HOST:PORT` at which SDK clients reach the cluster: a load balancer, or a name with several
     addresses. Clients are given no other address. It implies `shared`.
-    proxies: Addresses or networks of load balancers whose PROXY protocol header (version 1 or 2) is trusted, on the SDK
-    port and all MQTT ports.
+    proxies: Addresses or networks of load balancers that report each client's address. Their connections to the SDK
+    port and all MQTT ports must begin with a PROXY protocol header (version 1 or 2).
     ready_port: A port on `host` that answers `GET /ready` in plain HTTP, with 200 while a connection point on that
     machine can serve clients. It requires shared ports. null opens no such port.
     """

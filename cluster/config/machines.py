@@ -20,7 +20,8 @@ class RaySettings(Settings, frozen=True):
     lane_host: The address that slices listen on for connections from other slices. null uses loopback with a local Ray
     instance, otherwise each machine's own address.
     spares: Idle processes, about 150 MB each, that speed up failover and scale-out by several seconds. With at least
-    one, a standby coordinator runs too. With `store.url`, each machine also keeps enough to take over from another.
+    one, a standby coordinator runs too. With `store.url` on several machines, standby coordinators always run, and each
+    machine keeps enough spares to take over from another.
     start_timeout_s: Startup fails if it makes no progress for this long.
     grow: true lets the autoscaler request nodes from Ray's autoscaler, and drain the nodes that it no longer needs. It
     requires `address` and a scaling policy.

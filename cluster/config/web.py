@@ -39,7 +39,7 @@ class WebSettings(Settings, frozen=True):
     proxies: Addresses or networks of proxies whose `X-Forwarded-For` header is trusted.
     embed: Sites that may embed the map in a frame, such as `https://city.example`.
     user: The user that the web server logs in as, if the cluster has users. Visitors see what this user may receive.
-    password_file: A file with that user's secret. null uses `web.secret` in the data directory.
+    password_file: A file with that user's secret. null uses `web.secret` in the data directory, or in the store.
     ca: A file with the CA certificates used to verify the cluster's certificate. null trusts the certificate in
     `client_port.tls`.
     title: The page's heading.

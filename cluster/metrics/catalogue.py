@@ -444,7 +444,8 @@ STATE = (
     _gauge(
         "publishers_known",
         EXIT_POINT,
-        "Publisher instances whose last sequence number is tracked for deduplication.",
+        "Publisher instances whose last sequence number is tracked for deduplication. "
+        "MQTT devices that send one message at a time are usually not counted.",
         "publishers",
     ),
     _gauge(
