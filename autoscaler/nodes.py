@@ -36,7 +36,7 @@ KEPT: Final = 100
 """Maximum number of decisions kept for `kittiwake autoscaler explain`."""
 
 
-class Node(msgspec.Struct, frozen=True, kw_only=True):
+class FleetNode(msgspec.Struct, frozen=True, kw_only=True):
     """A live Ray node. Sizes are numbers of processes."""
 
     id: str
@@ -58,7 +58,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 class Fleet(msgspec.Struct, frozen=True):
     """The live Ray nodes, and how many processes the cluster runs on them at its requested sizes."""
 
-    nodes: tuple[Node, ...]
+    nodes: tuple[FleetNode, ...]
     processes: int
     """The slices and coordinators."""
     spares: Callable[[int], int]
@@ -67,7 +67,7 @@ class Fleet(msgspec.Struct, frozen=True):
     """The ids of the lost nodes that Ray still lists. Ray would count their CPUs, and so not replace them."""
 
     @property
-    def serving(self) -> list[Node]:
+    def serving(self) -> list[FleetNode]:
         """The nodes on which processes may start."""
         return [node for node in self.nodes if node.capacity and not node.drain]
 
@@ -122,7 +122,7 @@ class NodePlanner:
         self._now_s = 0.0
         self._clock_s = 0.0
         self._acting = True
-        self._serving: Sequence[Node] = ()
+        self._serving: Sequence[FleetNode] = ()
         self._changed_s = 0.0
         """When a node last entered or left service."""
         self._short_s: float | None = None
@@ -177,7 +177,7 @@ class NodePlanner:
         """Return how many more slices fit on the nodes without using up the spares or the reserve."""
         return max(0, _capacity(fleet.serving) - self._need(fleet, fleet.serving, 0)[0])
 
-    def _need(self, fleet: Fleet, nodes: Sequence[Node], waiting: int) -> tuple[int, str]:
+    def _need(self, fleet: Fleet, nodes: Sequence[FleetNode], waiting: int) -> tuple[int, str]:
         """Return the capacity that the cluster needs if it runs on `nodes`, and the terms of that sum as text."""
         spares = fleet.spares(len(nodes))
         largest = max((node.capacity for node in nodes), default=0)
@@ -247,7 +247,7 @@ class NodePlanner:
         self._record("release", f"{node.name} has not been needed for {self._window_s:g} s")
         return Release(node.id)
 
-    def _obstacle(self, signals: Signals, fleet: Fleet, node: Node) -> str:
+    def _obstacle(self, signals: Signals, fleet: Fleet, node: FleetNode) -> str:
         """Return why the cluster cannot do without `node`, or an empty string."""
         others = [one for one in self._serving if one is not node]
         need, terms = self._need(fleet, others, 0)
@@ -268,7 +268,7 @@ class NodePlanner:
             return f"without {node.name}, {busy:.3g} of {cores:.3g} cores would be busy"
         return ""
 
-    def _await_removal(self, node: Node) -> Reclaim | None:
+    def _await_removal(self, node: FleetNode) -> Reclaim | None:
         if node.drain == "draining":
             self._drained_s = None
             self._record("releasing", f"{node.name} is being drained")
@@ -295,11 +295,11 @@ class NodePlanner:
             )
 
 
-def _capacity(nodes: Sequence[Node]) -> int:
+def _capacity(nodes: Sequence[FleetNode]) -> int:
     return sum(node.capacity for node in nodes)
 
 
-def _keeping(nodes: Sequence[Node]) -> int:
+def _keeping(nodes: Sequence[FleetNode]) -> int:
     """Return the smallest demand for which Ray needs every one of these nodes."""
     return _capacity(nodes) - min((node.capacity for node in nodes), default=1) + 1
 

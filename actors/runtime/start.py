@@ -6,7 +6,6 @@ This module does not use Ray. The caller supplies the supervisor that starts and
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import threading
 import time
@@ -27,7 +26,7 @@ from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
-from actors.storage.lease import find_coordinator
+from actors.storage.lease import find_coordinator, run_id
 from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
 from cluster.client.address import EVERYWHERE
@@ -340,7 +339,7 @@ async def _open_output(shell: Shell, slot: int, incarnation: int, config: Config
     from actors.storage.output_writer import OutputWriter  # needs pyarrow
     from cluster.output.manifest import Claim
 
-    claim = Claim(hashlib.sha256(secret).hexdigest()[:16], incarnation)
+    claim = Claim(run_id(secret)[:16], incarnation)
     stopping = threading.Event()
 
     def open_and_read() -> OutputMarks:

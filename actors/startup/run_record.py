@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import secrets
 import threading
 import time
@@ -25,6 +24,7 @@ import msgspec
 
 from actors.startup.run_files import RunFile, forget_run_file, write_run_file
 from actors.storage.database import StoreError
+from actors.storage.lease import run_id
 from actors.storage.shared_store import SharedStore, open_store
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -69,7 +69,7 @@ def is_stop_requested(store: SharedStore, run: RunFile) -> bool:
 
 
 def _run_id(run: RunFile) -> bytes:
-    return hashlib.sha256(run.secret.encode()).digest()
+    return run_id(bytes.fromhex(run.secret)).encode()
 
 
 def locate(config: Config) -> RunFile:

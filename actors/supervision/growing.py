@@ -13,7 +13,7 @@ from typing import Any
 from actors.supervision.spares import in_own_thread
 from autoscaler.decision import Decision
 from autoscaler.inputs.signals import Signals
-from autoscaler.nodes import Demand, Fleet, Node, NodePlanner, Reclaim, Release
+from autoscaler.nodes import Demand, Fleet, FleetNode, NodePlanner, Reclaim, Release
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
@@ -78,7 +78,7 @@ class Growth:
                 continue
             capacity, progress = self._capacity(one), drains.progress(one.id)
             ours = len(progress["slices"]) + one.node.is_local
-            node = Node(
+            node = FleetNode(
                 id=one.id,
                 name=progress["name"],
                 capacity=capacity,

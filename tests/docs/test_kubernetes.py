@@ -17,7 +17,7 @@ import yaml
 from actors.cli import main
 from autoscaler.decision import Decision
 from autoscaler.inputs.signals import NodeSignals
-from autoscaler.nodes import Fleet, Node, NodePlanner
+from autoscaler.nodes import Fleet, FleetNode, NodePlanner
 from autoscaler.policy_file import load_policy
 from cluster.config import load_config
 from cluster.coordinator.machine import Coordinator
@@ -129,7 +129,7 @@ def test_the_autoscaler_wants_exactly_the_workers_that_kuberay_always_keeps(conf
     assert capacity > config.layers.slices  # the cluster can start on the first worker that joins
     coordinator = Coordinator(config)
     coordinator.start()
-    nodes = tuple(Node(id=f"n{one}", name=f"n{one}", capacity=capacity) for one in range(WORKERS["minReplicas"]))
+    nodes = tuple(FleetNode(id=f"n{one}", name=f"n{one}", capacity=capacity) for one in range(WORKERS["minReplicas"]))
     fleet = Fleet(nodes, config.layers.slices + 2, coordinator.spares_on)
     planner = NodePlanner(reserve=True, window_s=0, settle_s=0)
     idle = seen(cores=12, nodes=(NodeSignals(host="n0", cores=4, busy=0),))

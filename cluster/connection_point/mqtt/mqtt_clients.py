@@ -43,9 +43,6 @@ from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
 from cluster.wire.frames import Acknowledged, Bye, ClientFrame, Move, ServerFrame, Welcome
 
-SILENT_HEARTBEATS = 3
-"""A proxied MQTT client is disconnected if its session's connection point is silent for this many heartbeats."""
-
 
 class MqttClients:
     """Creates the MQTT endpoints of a connection point, flushes them and runs their timers."""
@@ -71,7 +68,7 @@ class MqttClients:
         self.intake = intake
         self.forwarded = forwarded
         self.system_topics = system_topics
-        self.home_timeout_ms = SILENT_HEARTBEATS * config.timing.client_heartbeat_ms
+        self.home_timeout_ms = connections.silence_ms
         limits, own_limits = config.client_limits, mqtt_limits(config)
         self._settings = MqttSettings(
             packet_bytes=own_limits.packet_bytes,

@@ -10,7 +10,7 @@ from autoscaler.decider import Decider
 from autoscaler.decision import Decision
 from autoscaler.explain import document, nodes_document, text_of
 from autoscaler.inputs.signals import NodeSignals
-from autoscaler.nodes import RAY_TIMEOUT_S, Demand, Fleet, Node, NodePlanner, Reclaim, Release
+from autoscaler.nodes import RAY_TIMEOUT_S, Demand, Fleet, FleetNode, NodePlanner, Reclaim, Release
 from tests.unit.autoscaling import Foreseeing, Unknowing, layer, policy, seen
 
 WINDOW_S = 20
@@ -37,7 +37,7 @@ class Cloud:
     def add(self, **parts):
         self.started += 1
         name = f"n{self.started}"
-        self.nodes[name] = Node(**{"id": name, "name": name, "capacity": self.capacity} | parts)
+        self.nodes[name] = FleetNode(**{"id": name, "name": name, "capacity": self.capacity} | parts)
 
     def change(self, name, **parts):
         self.nodes[name] = msgspec.structs.replace(self.nodes[name], **parts)
@@ -231,6 +231,6 @@ def test_the_number_of_nodes_settles_under_a_steady_load(seed):
 def test_the_load_of_a_pods_host_is_compared_with_the_cores_of_that_host():
     """Ray knows the pod's 4 CPUs, but the measured load is that of all 32 cores of the Kubernetes node."""
     planner = NodePlanner(reserve=False, window_s=0, settle_s=0)
-    fleet = Fleet(tuple(Node(id=name, name=name, capacity=10) for name in "ab"), 5, lambda nodes: 0)
+    fleet = Fleet(tuple(FleetNode(id=name, name=name, capacity=10) for name in "ab"), 5, lambda nodes: 0)
     signals = seen(cores=8, nodes=tuple(NodeSignals(host=name, cores=32, busy=3) for name in "ab"))
     assert Release("a") in planner.tick(0, signals, fleet, Decision(at_s=0, epoch=1), acting=True)
