@@ -68,7 +68,6 @@ class MqttClients:
         self.intake = intake
         self.forwarded = forwarded
         self.system_topics = system_topics
-        self.home_timeout_ms = connections.silence_ms
         limits, own_limits = config.client_limits, mqtt_limits(config)
         self._settings = MqttSettings(
             packet_bytes=own_limits.packet_bytes,
@@ -311,7 +310,7 @@ class MqttEndpoint(SocketEndpoint):
                 protocol.send_metrics(values, permission.admits)
         if self._home is not None:
             self._home_heard_ms = self._home_heard_ms or now_ms  # the clock is 0 before the first Tick
-            if now_ms - self._home_heard_ms > owner.home_timeout_ms:
+            if now_ms - self._home_heard_ms > owner.connections.silence_ms:
                 self.lose_home(HOME_LOST)
         if link.is_over or link.to_client:
             owner.pending[self._number] = self
