@@ -75,7 +75,6 @@ from cluster.messages.events import (
     LaneDown,
     LaneUp,
     Loads,
-    Node,
     Nodes,
     NotStored,
     OutputMarks,
@@ -162,6 +161,7 @@ from cluster.messages.membership import (
     Member,
     MembershipMessage,
     MoveClients,
+    Node,
     Serve,
     Witnesses,
 )

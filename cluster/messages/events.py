@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from cluster.messages.ids import Peer
+from cluster.messages.membership import Node
 
 
 class Received(NamedTuple):
@@ -210,25 +211,6 @@ class Loads(NamedTuple):
     incarnation: int
     waits_for: str = ""
     """Why the process cannot load its saved data yet (see `WritesWait`). Such a wait also extends the deadline."""
-
-
-class Node(NamedTuple):
-    """A machine that Ray lists as alive."""
-
-    id: str
-    address: str
-    port: int
-    """The port of the node's raylet, which probes connect to."""
-    cpus: float
-    free: int
-    """The number of further processes that the node's unreserved CPUs allow."""
-    is_local: bool = False
-    """Whether the coordinator runs on this node."""
-    spares: int = 0
-    """The number of fully loaded spare processes on the node."""
-    answered: bool | None = None
-    """Whether the node accepted (True) or refused (False) a probe since the last report. None means no answer."""
-    is_head: bool = False
 
 
 class Nodes(NamedTuple):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 from cluster.messages.base import Message
@@ -105,3 +107,22 @@ class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
 MembershipMessage = (
     Join | Install | Installed | Serve | Left | Gone | MoveClients | Emptied | ClientsMoved | Drain | Witnesses
 )
+
+
+class Node(NamedTuple):
+    """A machine that Ray lists as alive."""
+
+    id: str
+    address: str
+    port: int
+    """The port of the node's raylet, which probes connect to."""
+    cpus: float
+    free: int
+    """The number of further processes that the node's unreserved CPUs allow."""
+    is_local: bool = False
+    """Whether the coordinator runs on this node."""
+    spares: int = 0
+    """The number of fully loaded spare processes on the node."""
+    answered: bool | None = None
+    """Whether the node accepted (True) or refused (False) a probe since the last report. None means no answer."""
+    is_head: bool = False
