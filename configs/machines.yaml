@@ -38,7 +38,7 @@ mqtt:
   port: 8883
 
 lanes:                   # the connections between the cluster's processes
-  ports: 7500-7599       # open these ports between the machines
+  ports: 7500-7599       # allow these ports, and Ray's, between the machines
   tls:
     ca: lanes-ca.pem
     certificate: lanes.pem
