@@ -191,6 +191,10 @@ async def sockets(**sections: Any) -> AsyncIterator[Sockets]:
         cluster = Sockets(config, Path(directory))
         try:
             await cluster.start()
+            # The coordinator reports that it serves just before the connection points receive that and listen.
+            points = [shell for peer, shell in cluster.shells.items() if peer.layer == CONNECTION_POINT]
+            while not all(shell.clients.acceptor.is_open for shell in points):
+                await asyncio.sleep(0.002)
             yield cluster
         finally:
             await cluster.close()
