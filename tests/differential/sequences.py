@@ -35,6 +35,7 @@ class Comparison:
         self._pairs, self._logins = {}, {}
         self._cleared, self._options = set(), {}
         self._history = []
+        self._discarded = set()
         self._transmitted = defaultdict(dict)
         self._subscription_changes = Counter()
         self.messages = 0
@@ -51,10 +52,21 @@ class Comparison:
             broker.settle()
         for one, (theirs, ours) in dict.fromkeys([*before, *self._pairs.items()]):
             self._check_retransmissions(one, ours)
-            expected = _normalised(theirs, request if one == name else None, one, is_mosquitto=True)
-            actual = _normalised(ours, request if one == name else None, one, is_mosquitto=False)
+            own_request = request if one == name else None
+            self._discard_own_retained(one, theirs, own_request)
+            expected = _normalised(theirs, own_request, is_mosquitto=True)
+            actual = _normalised(ours, own_request, is_mosquitto=False)
             assert actual == expected, "\n".join([*self._history, f"{one} saw", f"{expected=}", f"{actual=}"])
             self.messages += len(actual["messages"])
+
+    def _discard_own_retained(self, name, client, request):
+        """Allowed: Mosquitto ignores No Local for retained messages, and later resends what it has sent."""
+        is_no_local = isinstance(request, packets.SubscribePacket) and request.requests[0].no_local
+        for one in [one for one in client.seen if isinstance(one, PublishPacket)]:
+            key = name, one.packet_id, one.payload
+            if (is_no_local and one.payload.startswith(name.encode())) or (one.duplicate and key in self._discarded):
+                self._discarded.add(key)
+                client.seen.remove(one)
 
     def _check_retransmissions(self, name, client):
         """Check that Kittiwake resends its own packets, in their order. Mosquitto's packets may have been different."""
@@ -162,7 +174,7 @@ def _is_persistent(login):
     return bool(login.properties.session_expiry_interval) if login.version == 5 else not login.clean_start
 
 
-def _normalised(client, request, name, *, is_mosquitto):
+def _normalised(client, request, *, is_mosquitto):
     """Remove and return what a client has seen, without the allowed differences. `request` is its own last packet."""
     seen, client.seen = client.seen, []
     messages = [replace(one, packet_id=0) for one in seen if isinstance(one, PublishPacket)]
@@ -179,8 +191,6 @@ def _normalised(client, request, name, *, is_mosquitto):
             replies.append(replace(one, properties=NO_PROPERTIES))
     if isinstance(request, packets.SubscribePacket):
         messages.sort(key=lambda one: one.topic)  # Allowed: retained messages come in any order.
-        if is_mosquitto and request.requests[0].no_local:  # Allowed: Mosquitto ignores No Local for retained messages.
-            messages = [one for one in messages if not one.payload.startswith(name.encode())]
     # Retransmissions inherit the differences of the first transmission: its order, and the merging of copies.
     resent = sorted((_without_subscription(one) for one in messages if one.duplicate), key=_essentials)
     new = [one for one in messages if not one.duplicate]
