@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from cluster.config import Config
+from cluster.config.machines import processes_fitting
 from cluster.messages import CONNECTION_POINT
 
 Document = Mapping[str, Any]
@@ -76,7 +77,7 @@ def _ray_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
     places: Counter[str] = Counter()
     for row in status.get("machines", []):  # a rebooted machine is listed once for each of its Ray nodes
         if row["state"] == "up":
-            places[row["address"]] += int(row["cpus"] / config.ray.cpus_per_role + 1e-6)
+            places[row["address"]] += processes_fitting(row["cpus"], config.ray.cpus_per_role)
     needed = len(status["members"]) + 1  # and the coordinator
     left = sum(places.values()) - max(places.values(), default=0)
     if left < needed:

@@ -16,6 +16,7 @@ from autoscaler.inputs.signals import Signals
 from autoscaler.nodes import Demand, Fleet, FleetNode, NodePlanner, Reclaim, Release
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
+from cluster.config.machines import processes_fitting
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.nodes import Machine
 from cluster.messages import Answer
@@ -94,7 +95,7 @@ class Growth:
         return Fleet(tuple(nodes), self._machine.slices_wanted + self._coordinators, self._machine.spares_on, silent)
 
     def _capacity(self, machine: Machine) -> int:
-        return int(machine.node.cpus / self._cpus + 1e-6)
+        return processes_fitting(machine.node.cpus, self._cpus)
 
     def _measure_foreign(self) -> None:
         actors, workers = self._machine.drains.actors, self._machine.machines.workers()

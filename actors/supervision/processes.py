@@ -16,6 +16,7 @@ from typing import Any
 import ray
 
 from cluster.config import Config
+from cluster.config.machines import processes_fitting
 from cluster.messages import Node
 
 log = logging.getLogger("kittiwake")
@@ -129,7 +130,7 @@ def list_nodes(cpus_per_role: float) -> list[Node]:
             address=node["NodeManagerAddress"],
             port=node["NodeManagerPort"],
             cpus=node["Resources"].get("CPU", 0.0),
-            free=int(available.get(node["NodeID"], node["Resources"]).get("CPU", 0.0) / cpus_per_role + 1e-6),
+            free=processes_fitting(available.get(node["NodeID"], node["Resources"]).get("CPU", 0.0), cpus_per_role),
             is_local=node["NodeID"] == own,
             is_head="node:__internal_head__" in node["Resources"],
         )

@@ -36,6 +36,11 @@ class RaySettings(Settings, frozen=True):
     grow: bool = False
 
 
+def processes_fitting(cpus: float, cpus_per_role: float) -> int:
+    """Return how many processes can each reserve `cpus_per_role` of these CPUs, allowing for rounding errors."""
+    return int(cpus / cpus_per_role + 1e-6)
+
+
 class LaneTls(Settings, frozen=True):
     """PEM files for mutual TLS between the cluster's machines. New connections use the files' current content.
 
