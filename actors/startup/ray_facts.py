@@ -17,7 +17,7 @@ GONE_S = 30.0
 
 
 class RayFacts:
-    """Reads the facts about Ray that decide whether the cluster would survive the loss of a machine."""
+    """Queries Ray for each machine's CPUs, the head's address and its use of Redis, for `kittiwake status`."""
 
     def __init__(self) -> None:
         self._probes: dict[str, Any] = {}

@@ -1,4 +1,4 @@
-"""One connection to PostgreSQL, whose calls are atomic and do not outwait a failover.
+"""A PostgreSQL connection that runs each call as one transaction, and fails a waiting call after a failover.
 
 A server that is suspended, or that waits for its synchronous standby, neither answers nor closes the connection, and
 its kernel still acknowledges TCP keep-alives. A time limit would not help: the abandoned transaction would keep its

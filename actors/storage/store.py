@@ -89,7 +89,7 @@ def _remove(path: Path) -> None:
 
 
 class AutoscalerFile:
-    """The `AutoscalerStore` in a data directory."""
+    """Stores the autoscaler's state in a file in the data directory."""
 
     def __init__(self, directory: Path) -> None:
         self._autoscaler_path = directory / AUTOSCALER_FILE

@@ -199,7 +199,7 @@ class Drains:
         return machine.address if len(self._machines.named(machine.address)) == 1 else machine.id
 
     def progress(self, node: str) -> dict[str, Any]:
-        """Return what is left on a Ray node, and what its drain is waiting for."""
+        """Return the cluster's processes that still run on a draining Ray node, and what the drain is waiting for."""
         shared, machine = self._shared, self._machines.known.get(node)
         slices = self._slices(node)
         waiting = ""
