@@ -25,7 +25,7 @@ from actors.storage.locks import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
-from cluster.messages import MAIN_LISTENER, SDK_LISTENER
+from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
 from cluster.users.permission import role_warnings
@@ -214,7 +214,7 @@ def check_may_be_open(config: Config) -> None:
 
 def users_warnings(document: UsersDocument, config: Config) -> list[str]:
     """Return the warnings about doubtful roles and weak logins."""
-    listeners = {SDK_LISTENER, MAIN_LISTENER, *(one.label for one in config.mqtt.listeners)}
+    listeners = {SDK_LISTENER, MAIN_LISTENER, HTTP_LISTENER, *(one.label for one in config.mqtt.listeners)}
     return role_warnings(document.roles) + login_warnings(document, listeners)
 
 

@@ -9,6 +9,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from actors.commands.admin_client import read_status
 from actors.listener.certificate_files import certificates_in, hosts_of
@@ -77,11 +78,17 @@ def remote_client(config: Config, url: str) -> Client:
 
 
 def local_client(
-    config: Config, *, user: str | None = None, password: str | None = None, client_id: str | None = None
+    config: Config,
+    *,
+    user: str | None = None,
+    password: str | None = None,
+    client_id: str | None = None,
+    **options: Any,
 ) -> Client:
     """Return a client for the cluster whose data directory is on this machine, or whose store is configured.
 
-    Each connection attempt asks the coordinator for a connection point, because their ports can change.
+    Each connection attempt asks the coordinator for a connection point, because their ports can change. `options`
+    are further arguments of `Client`.
 
     Raises:
         KittiwakeError: The cluster is not running.
@@ -115,7 +122,7 @@ def local_client(
         password=password,
         client_id=client_id or f"{'/' if password else ''}web-{random.getrandbits(32):08x}",
         resolve=connector_to,
-        connect_timeout_s=CONNECT_S,
+        **{"connect_timeout_s": CONNECT_S, **options},
     )
 
 

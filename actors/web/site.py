@@ -19,7 +19,7 @@ class Site:
     connect: Callable[..., Client]
     """Returns a client, logged in as `web.user` if the cluster has users. Raises KittiwakeError if it is down.
 
-    For a local cluster it also accepts `user`, `password` and `client_id`.
+    For a local cluster it also accepts the arguments of `local_client`.
     """
     local: bool = True
     """Whether the cluster's data directory is on this machine. The console requires this."""

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
+import time
 
+from actors.runtime.authenticating import ask_directory
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document
 from actors.storage.stored_users import users_reader
@@ -12,10 +15,16 @@ from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import Users
 from cluster.users.document import UsersDocument, encode
-from cluster.users.gate import Gate
+from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
 
 AGAIN_S = 60.0
 """Interval for rereading the users file even if it looks unchanged, since `chmod` does not change its timestamp."""
+PENDING_MAX = 16
+"""Maximum slow or failing logins in progress; further ones are refused at once. One address may use a quarter."""
+REFUSAL_S = 1.0
+"""Minimum duration of a refused login, so that timing does not reveal which user names exist."""
+
+log = logging.getLogger("kittiwake")
 
 
 class KnownUsers:
@@ -30,10 +39,18 @@ class KnownUsers:
         self._gate = Gate(secrets.token_bytes(32))
         self._is_locked_out = False
         self._again_s = float("-inf")
+        self._checked_s = float("-inf")
         self._reading = asyncio.Lock()
+        self._hashing = asyncio.Lock()
+        self._pending: list[str] = []
 
-    async def gate(self) -> Gate:
-        """Return the login and permission checker, after reloading the users file if it has changed."""
+    async def gate(self, age_s: float = 0.0) -> Gate:
+        """Return the login and permission checker, after reloading the users file if it has changed.
+
+        The file is not examined if that was done less than `age_s` ago.
+        """
+        if time.monotonic() - self._checked_s < age_s:
+            return self._gate
         async with self._reading:
             now_s = asyncio.get_running_loop().time()
             try:
@@ -47,7 +64,36 @@ class KnownUsers:
                 if self._gate.is_open:
                     self._install(UsersDocument())
                     self._is_locked_out = isinstance(error, StoreError)
+            self._checked_s = time.monotonic()
         return self._gate
+
+    async def log_in(self, gate: Gate, request: LoginRequest) -> LoggedIn | LoginRefused:
+        """Authenticate a login, running its slow check if it needs one. A refusal is logged, and takes REFUSAL_S."""
+        now_ms = time.time_ns() // 1_000_000
+        outcome = gate.login(request, now_ms)
+        if isinstance(outcome, LoggedIn):
+            return outcome
+        if isinstance(outcome, LoginRefused) and not request.user and not request.password:
+            return outcome  # many HTTP clients send their credentials only after a first refusal
+        if len(self._pending) >= PENDING_MAX or self._pending.count(request.address) >= PENDING_MAX // 4:
+            return LoginRefused("too_many", "too many logins at once; try again in a few seconds", "")
+        refusal_s = time.monotonic() + REFUSAL_S
+        self._pending.append(request.address)
+        try:
+            if isinstance(outcome, PasswordCheck):
+                async with self._hashing:
+                    outcome = gate.checked(outcome, await asyncio.to_thread(outcome.run), now_ms)
+            elif isinstance(outcome, DirectoryCheck):
+                outcome = gate.checked(outcome, await ask_directory(outcome.hook, request), now_ms)
+            if isinstance(outcome, LoginRefused):
+                where = "HTTP" if request.listener else "the console"
+                log.warning(
+                    "%s refuses %r from %s: %s", where, request.user[:64], request.address, outcome.logged_reason
+                )
+                await asyncio.sleep(refusal_s - time.monotonic())
+        finally:
+            self._pending.remove(request.address)
+        return outcome
 
     def _install(self, document: UsersDocument) -> None:
         self._gate.install(Users(self._gate.version + 1, encode(document)))

@@ -31,6 +31,7 @@ class WebSettings(Settings, frozen=True):
     """The web page: a live map for visitors, and a console for operators.
 
     enabled: false stops `kittiwake up` from starting the web server.
+    api: true serves the HTTP API under `/v1/`, through which programs publish and subscribe.
     host: The address to listen on. A non-loopback address requires TLS or `insecure`.
     port: 0 picks any free port. null uses 7380, or any free port if 7380 is in use.
     tls: `{certificate: FILE, key: FILE}`. null uses `client_port.tls` if `host` is not loopback.
@@ -78,6 +79,7 @@ class WebSettings(Settings, frozen=True):
     grafana: Annotated[str, Meta(pattern="^https?://")] | None = None
     viewers: Positive = 2000
     viewers_per_address: Positive = 200
+    api: bool = False
 
 
 SHIPPED_OUTLINES = ("madrid", "laro")

@@ -55,6 +55,7 @@ from cluster.messages.conditions import (
 )
 from cluster.messages.events import (
     DISK_FULL,
+    HTTP_LISTENER,
     MAIN_LISTENER,
     SDK_LISTENER,
     STORE_UNAVAILABLE,
@@ -278,6 +279,7 @@ __all__ = [
     "DATA_LAYERS",
     "DISK_FULL",
     "EXIT_POINT",
+    "HTTP_LISTENER",
     "MAIN_LISTENER",
     "MATCHER",
     "NUMBER_BITS",

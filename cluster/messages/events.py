@@ -27,6 +27,8 @@ class LaneDown(NamedTuple):
 
 SDK_LISTENER, MAIN_LISTENER = "sdk", "mqtt"
 """The listener names of `client_port` and `mqtt.port`."""
+HTTP_LISTENER = "http"
+"""The listener name of the HTTP API and of NGSI-v2. Their callers also need `sdk`, through which they are connected."""
 
 
 class ClientConnected(NamedTuple):

@@ -8,7 +8,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from actors.web.console import access, routes, watch
+from actors.web import users
+from actors.web.console import routes, watch
 from actors.web.console.key import new_key
 from actors.web.site import Site
 from cluster.config import Config, config_from
@@ -61,7 +62,7 @@ async def console_of(folder):
     flow = {"receive_window": 2, "queue_messages": 4, "stall_ms": 600_000}
     config = config_from({"data_directory": str(folder), "output": {"path": "output", "all": True}, "flow": flow})
     with pytest.MonkeyPatch.context() as patch:
-        for module, name in ((watch, "FRESH_S"), (routes, "SAMPLE_KEPT_S"), (access, "REFUSAL_S")):
+        for module, name in ((watch, "FRESH_S"), (routes, "SAMPLE_KEPT_S"), (users, "REFUSAL_S")):
             patch.setattr(module, name, 0)
         async with (
             LocalCluster(config=config, users=config.users_file if config.users_file.exists() else None) as cluster,

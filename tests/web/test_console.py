@@ -97,8 +97,8 @@ async def test_a_login_needs_the_role_operator_and_ends_with_it(tmp_path, monkey
         await console.ask("status", 401, token)
         monkeypatch.setattr(access, "LOGIN_S", 0)
         await console.ask("status", 401, await log_in(password="a chosen one"))
-        monkeypatch.setattr(access, "PENDING_MAX", 0)
-        assert "too many logins" in await log_in(password="a chosen one", status=401)
+        monkeypatch.setattr("actors.web.users.PENDING_MAX", 0)
+        assert "too many logins" in await log_in(password="a new guess", status=401)
 
 
 async def test_why_names_the_stop_at_which_each_way_ends(tmp_path):
