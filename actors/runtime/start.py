@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
-from secrets import token_bytes
+from secrets import token_bytes, token_hex
 from typing import NamedTuple
 
 from actors.listener.certificate_files import CertificateFiles
@@ -136,7 +136,7 @@ async def start_coordinator(
         await shell.stop()
         raise
     shell.handler = clocked
-    shell.perform(machine.start())
+    shell.perform(machine.start(token_hex(4)))
     return shell, address
 
 

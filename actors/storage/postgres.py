@@ -23,7 +23,7 @@ from actors.storage.postgres_connection import Statement as Statement
 from cluster.config import Config
 from cluster.errors import newer_format
 
-FORMAT = 1
+FORMAT = 2
 """The version of the schema. Raise it with any change to a table or to the encoding of its values."""
 
 SEND_TIMEOUT_MS = 2000

@@ -50,6 +50,7 @@ from cluster.client.streams import Notifications, Policy, Stream, Subscription, 
 from cluster.client.tls import FilePath
 from cluster.language.queue_policy import latest_per_key
 from cluster.wire.frames import DefinedCondition
+from cluster.wire.origin import Origin
 
 __all__ = [
     "Acknowledge",
@@ -64,6 +65,7 @@ __all__ = [
     "Limits",
     "Notification",
     "Notifications",
+    "Origin",
     "Password",
     "Policy",
     "Stream",

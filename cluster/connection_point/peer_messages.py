@@ -166,6 +166,7 @@ class PeerMessages:
                 parts.availability.update()
                 self._forwarded.leave(addresses)
             case Serve():
+                self._membership.cluster = message.cluster
                 parts.client_departure.stay()
                 parts.login.stops = False
                 parts.durable_sessions.register()

@@ -148,6 +148,7 @@ class Coordinator:
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions, self.drains)
         self._cold = cold
+        self._name = config.name
         self.environment: dict[str, object] = {}
         """Facts about the store, Ray and the web process, which the caller provides for the status document."""
         self.process: Mapping[str, object] | None = None
@@ -190,8 +191,16 @@ class Coordinator:
             sizes = sizes | {"matchers": stored.repair[0], COPIES: stored.repair[1]}
         return slices_in(sizes)
 
-    def start(self) -> list[Instruction]:
-        """Return the initial instructions, which start any broker processes that are not already running."""
+    def start(self, nonce: str = "") -> list[Instruction]:
+        """Return the initial instructions, which start any broker processes that are not already running.
+
+        Args:
+            nonce: Random digits for the cluster's id, unless it has one. The name alone would not do, because two
+                clusters can have the same name, and a cluster can be renamed.
+        """
+        if nonce and not self._shared.stored.cluster:
+            self._shared.stored.cluster = f"{self._name}-{nonce}"
+            self._shared.persist()
         self._conditions.start()
         self._arrivals.start(cold=self._cold)
         return self._taken()

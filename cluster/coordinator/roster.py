@@ -103,7 +103,7 @@ class Roster:
             self._shared.records[peer].accepts_clients = True
             self.send_definitions(peer)
             self.send_users(peer)
-            self._shared.out.append(Send(peer, Serve(epoch)))
+            self._shared.out.append(Send(peer, Serve(epoch, self._shared.stored.cluster)))
 
     def send_users(self, peer: Peer) -> None:
         """Send the user list to a connection point, unless this version was already sent."""

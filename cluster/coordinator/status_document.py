@@ -54,6 +54,7 @@ class StatusDocument:
         view, recovery, operation = shared.view, shared.recovery, self._operations.present
         document: dict[str, object] = {
             "name": self._name,
+            "id": shared.stored.cluster,
             "state": shared.state.value if recovery is None else "recovering",
             "epoch": None if view is None else view.epoch,
             "matcher_grid": None if view is None else {"partitions": len(view.partitions), "copies": len(view.serving)},

@@ -58,6 +58,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """The entries of `draining` that the autoscaler has requested."""
     drain_sizes: dict[str, int] = {}
     """The layer sizes that a drain must end with, keyed like the arguments of `scale`; empty while no slices move."""
+    cluster: str = ""
+    """The cluster's id, which identifies it to linked clusters."""
 
     @property
     def target(self) -> Target:

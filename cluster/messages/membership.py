@@ -58,6 +58,8 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     """Coordinator to connection points: all processes have adopted cluster view `epoch`, so accept clients."""
 
     epoch: int
+    cluster: str = ""
+    """The cluster's id, which clients receive when they log in."""
 
 
 class Left(Message, frozen=True, array_like=True, tag=60, gc=False):

@@ -101,6 +101,8 @@ class Assembly:
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
+        self.nonce = ""
+        """The digits of the cluster's id. Unless they are set before the start, the cluster has no id."""
         self.coordinator = Coordinator(config)
         self.roles: dict[Peer, Role] = {}
         self.incarnations: dict[Peer, int] = {}
@@ -124,7 +126,7 @@ class Assembly:
         """Runs a login check synchronously. The default checks passwords and queries no user directory."""
         self.instruct: Callable[[Peer, list[Instruction]], list[Instruction]] = lambda _, instructions: instructions
         """A test hook that filters the actions a state machine asks for. By default, all are performed."""
-        self._perform_all(COORDINATOR_PEER, self.coordinator.start())
+        self._perform_all(COORDINATOR_PEER, self.coordinator.start(self.nonce))
 
     def feed(self, peer: Peer, event: Event) -> None:
         handler = self.coordinator if peer == COORDINATOR_PEER else self.roles.get(peer)

@@ -106,6 +106,8 @@ class Role(Settings, frozen=True, omit_defaults=True):
     receive: `all`, `none`, or a filter that is combined with each subscription using `and`.
     limits: The role's rate limits and quotas.
     define: Which conditions the users may define and remove: `none`, `own` (named `USER/...`), or `all`.
+    carry: true lets the users forward publications from elsewhere, as edges and links do: with the attribute
+    `origin.cluster`, and with the raw payload of an MQTT message.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -113,6 +115,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     receive: str = template.NONE
     limits: Limits = Limits()
     define: Literal["none", "own", "all"] = "none"
+    carry: bool = False
 
 
 class User(Settings, frozen=True, omit_defaults=True):

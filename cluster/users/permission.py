@@ -30,6 +30,7 @@ from cluster.users.names import prefix_of
 from cluster.users.publishing_rights import EVERYWHERE, MALFORMED, PublishingRights, decode_values
 from cluster.users.result_grants import NOTICES, ResultGrants, unrestricted_grants, with_condition
 from cluster.users.template import ALL, CLIENT, NONE, USER, filled, filled_value, tree_of
+from cluster.wire.origin import PACKED_ORIGIN_CLUSTER
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
 QUOTED_CHARACTERS: Final = 500
@@ -48,6 +49,7 @@ class Permission:
         receives: `all`, `none` or the text of the user's receive filter.
         publishes: `all`, `none` or the text of the user's publish filter.
         defines: Which conditions the user may define: `none`, `own` or `all`.
+        carries: Whether the user may publish the attribute `origin.cluster` and raw MQTT payloads.
         names_conditions: Whether the role's `receive` tests the attribute `condition`.
         results: The condition results that the role grants.
         unrestricted_receive: Whether the user may receive everything.
@@ -56,7 +58,7 @@ class Permission:
 
     __slots__ = (
         *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
-        *("_scope", "client", "defines", "names_conditions", "results"),
+        *("_scope", "carries", "client", "defines", "names_conditions", "results"),
         *("unrestricted_publish", "unrestricted_receive", "user"),
     )
 
@@ -69,7 +71,10 @@ class Permission:
         self._receive_tree, self._receive, self.receives = _of_user(given.receive, user, client)
         _, publish, self.publishes = _of_user(given.publish, user, client)
         values = {name: filled_value(value, user, client) for name, value in given.set.items()}
-        self._rights = PublishingRights(prefix_of(user), publish, _shortened(self.publishes), values)
+        self._rights = PublishingRights(
+            prefix_of(user), publish, _shortened(self.publishes), values, carries=given.carry
+        )
+        self.carries = given.carry
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
@@ -154,7 +159,13 @@ class Permission:
         Raises:
             NotPermittedError: The role does not allow the publication.
         """
-        return payload if self.unrestricted_publish else self._rights.published(payload, payloads, is_mqtt=is_mqtt)
+        if not self.must_check(payload):
+            return payload
+        return self._rights.published(payload, payloads, is_mqtt=is_mqtt)
+
+    def must_check(self, publications: bytes) -> bool:
+        """Return whether `published` could change or refuse any of these concatenated publications."""
+        return not self.unrestricted_publish or (not self.carries and PACKED_ORIGIN_CLUSTER in publications)
 
     def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
         """Rewrite the key of a retained publication so that it cannot replace another user's retained message.
@@ -216,5 +227,7 @@ def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm
     return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
-EVERYTHING_ALLOWED: Final = Permission("", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all"))
+EVERYTHING_ALLOWED: Final = Permission(
+    "", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True)
+)
 """The permission of every client in a cluster without users."""

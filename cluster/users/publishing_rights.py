@@ -38,6 +38,7 @@ from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import short_text
 from cluster.users.payload_binding import Stated, add_stated, stated_values, with_values
 from cluster.wire.content import Content, content_attributes, take_content
+from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
 EVERYWHERE: Final[NormalForm] = ((),)
@@ -49,6 +50,8 @@ Combinations arise when a message has several values for an attribute.
 """
 
 _TOPIC: Final = "topic"
+_FORWARDED: Final = ("origin.", "edge.")
+"""The prefixes of the attributes that links and edges add, and that the payload therefore lacks."""
 _SCALARS: Final = (bool, int, float, str, type(None))
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -59,14 +62,19 @@ _decode_raw = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 class PublishingRights:
     """Enforces the publishing side of a user's permission."""
 
-    __slots__ = ("_form", "_packed", "_set", "_tested", "_text", "_topic", "_topic_form", "_user", "_written")
+    __slots__ = (
+        *("_carries", "_form", "_packed", "_set", "_tested", "_text"),
+        *("_topic", "_topic_form", "_user", "_written"),
+    )
 
-    def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any]) -> None:
+    def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any], *, carries: bool) -> None:
         """Prepare the checks for one user.
 
         `form` and `text` are the role's publish filter, and `values` the attributes that it forces on publications.
+        `carries` is the role's setting `carry`.
         """
         self._user = user
+        self._carries = carries
         self._form = form
         self._text = text
         self._set = values
@@ -90,9 +98,12 @@ class PublishingRights:
             raise NotPermittedError(f"malformed: {error}") from error
         if SCOPE_ATTRIBUTE in own or SHARED_ATTRIBUTE in own:
             raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
-        if not is_mqtt and HIDDEN in "".join(own) and any(name.startswith(HIDDEN) for name in own):
+        if ORIGIN_CLUSTER in own and not self._carries and ORIGIN_CLUSTER not in self._set:
+            raise NotPermittedError(f"permission: only a role with `carry: true` publishes {ORIGIN_CLUSTER}")
+        content = take_content(values) if is_mqtt or self._carries else None
+        names = own if content is None else values
+        if not is_mqtt and HIDDEN in "".join(names) and any(name.startswith(HIDDEN) for name in names):
             raise NotPermittedError("permission: names that begin with a null character are reserved for the broker")
-        content = take_content(values) if is_mqtt else None
         if content is not None:
             return _encode(self._bound(content, values, payloads))
         values |= self._set
@@ -119,7 +130,8 @@ class PublishingRights:
             is_contradicted = bool(self._contradicted(stated, _same))
             content = self._with_set(content, topics, is_contradicted)
             if is_contradicted or not meaning.is_plain:
-                values = self._read_again(topic, content, payloads)
+                added = {name: one for name, one in values.items() if self._carries and name.startswith(_FORWARDED)}
+                values = self._read_again(topic, content, payloads) | added
                 stated = self._stated(content.payload, topics, values, payloads)
             if false := self._contradicted(stated, _same_as_text):
                 raise NotPermittedError(f"permission: the message has another {false[0]}, which cannot be replaced")

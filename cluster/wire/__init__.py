@@ -2,6 +2,7 @@
 
 frames       the protocol between clients and connection points
 content      the opaque payload and MQTT properties that a publication carries beside its attributes
+origin       where a publication that a link has forwarded was first published
 results      how the result of a defined condition is encoded as attributes
 mqtt_state   the stored packet identifiers and will of a persistent MQTT session
 proxy_header the header in which a load balancer reports a client's address

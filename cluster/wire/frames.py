@@ -425,6 +425,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Time until the login token expires, or None if the login does not expire."""
     retires: bool = False
     """Whether the Define frame supports the action `retire`."""
+    cluster: str = ""
+    """The cluster's id: its first name, and digits drawn at random when it was created. It never changes."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -12,6 +12,7 @@ from cluster.errors import SessionError
 from cluster.wire.codec import decode
 from cluster.wire.content import CONTENT, Content, has_content, take_content
 from cluster.wire.frames import Facts
+from cluster.wire.origin import Origin, origin_of
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Value])
@@ -100,6 +101,11 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     def publisher(self) -> str:
         """The publisher's client id."""
         return self._run[0]
+
+    @property
+    def origin(self) -> Origin | None:
+        """Where the publication was first published if a link has forwarded it from another cluster, else None."""
+        return origin_of(self.attributes)
 
     @property
     def time(self) -> float:

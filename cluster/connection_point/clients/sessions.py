@@ -125,6 +125,7 @@ class Sessions:
                 successor=None if session.rules.coming is None else session.key,
                 defines=True,
                 retires=True,
+                cluster=self._membership.cluster,
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
             ),
         )

@@ -159,7 +159,7 @@ class PublicationIntake:
             can_wait,
             is_single_reading,
         )
-        if not session.permission.unrestricted_publish:
+        if session.permission.must_check(payload):
             lengths, payload = self._authorized(session, first, lengths, payload)
         taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
@@ -199,7 +199,7 @@ class PublicationIntake:
         settled = max(own.settled, sequence - self._flow.publish_window)
         run = Run(session.client_id, session.instance, own.key, sequence, 1, now_us, False, 0, settled, can_wait, True)
         lengths = _pack_length(size)
-        if not session.permission.unrestricted_publish:
+        if session.permission.must_check(payload):
             lengths, payload = self._authorized(session, sequence, lengths, payload)
         taken = (run, lengths, payload, size)
         own.unacknowledged.append(taken)

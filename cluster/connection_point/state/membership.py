@@ -9,7 +9,7 @@ from cluster.view import View
 
 @dataclass(slots=True)
 class Membership:
-    """The connection point's own number (slot) and its cluster membership views. Only `ViewChanges` writes to it."""
+    """The connection point's own number (slot) and its cluster membership views. Only `ViewChanges` sets a view."""
 
     slot: int
     view: View | None = None
@@ -18,3 +18,5 @@ class Membership:
     """The next cluster membership view, which the coordinator has announced but not yet committed."""
     recovering: bool = False
     """Whether the cluster is recovering from a failure. Client requests are not forwarded meanwhile."""
+    cluster: str = ""
+    """The cluster's id, which arrives with the permission to serve clients."""

@@ -1,0 +1,48 @@
+"""Encode the origin of a publication that a link has forwarded from another cluster.
+
+A link adds the `origin.*` attributes once, in the cluster where the publication was made. Links do not forward a
+publication that has `origin.cluster`, which keeps publications from looping.
+
+Only `origin.cluster` is reserved. Applications may use the other names for their own purposes, such as `origin.time`
+for a departure time, and a link then leaves their values unchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+ORIGIN_CLUSTER: Final = "origin.cluster"
+PACKED_ORIGIN_CLUSTER: Final = ORIGIN_CLUSTER.encode()
+"""An encoded publication that lacks these bytes has no origin."""
+
+
+class Origin(NamedTuple):
+    """A forwarded publication's identity in the cluster where it was published. Unknown values are None."""
+
+    cluster: str
+    """The cluster's id, such as `madrid-3f9a61c2`."""
+    publisher: str | None = None
+    """The client id of the original publisher."""
+    instance: int | None = None
+    """The number that distinguishes restarts of the original publisher."""
+    sequence: int | None = None
+    """The sequence number that the original publisher gave."""
+    time: float | None = None
+    """When the first cluster accepted the publication, in Unix seconds."""
+
+
+_TYPES: Final = (str, str, int, int, float)
+ORIGIN_NAMES: Final = tuple(f"origin.{field}" for field in Origin._fields)
+
+
+def origin_attributes(origin: Origin) -> dict[str, Any]:
+    """Encode an origin as attributes."""
+    return {name: value for name, value in zip(ORIGIN_NAMES, origin, strict=True) if value is not None}
+
+
+def origin_of(attributes: Mapping[str, Any]) -> Origin | None:
+    """Decode a publication's origin, or return None if the publication was not forwarded."""
+    values: list[Any] = [attributes.get(name) for name in ORIGIN_NAMES]
+    values = [value if type(value) is kind else None for value, kind in zip(values, _TYPES, strict=True)]
+    return None if values[0] is None else Origin(*values)
