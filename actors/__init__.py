@@ -14,6 +14,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     startup/       checks before a start, the local Ray head, and the registry of running clusters
     launch.py      starts and stops a whole cluster (public)
     detached.py    starts, attaches to and stops a cluster that outlives `kittiwake up`
+    edge/          a whole cluster in one process, without Ray
     commands/      the subcommands of `kittiwake`
     cluster_services.py  what the coordinator of a cluster with a store runs in place of `kittiwake up`
     web/           the web server for the live map and the console

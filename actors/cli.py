@@ -34,6 +34,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     "Try": (CommandEntry("demo", "demo", "Run a cluster with six subscribers on sample readings."),),
     "Run a cluster": (
         CommandEntry("up", "broker", "Start a cluster and keep it running."),
+        CommandEntry("edge", "edge", "Run a broker in one process, for a gateway."),
         CommandEntry("stop", "stop", "Stop a running cluster."),
         CommandEntry("status", "status", "Show the state of a running cluster."),
         CommandEntry("top", "top", "Watch a running cluster."),

@@ -98,9 +98,9 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     kittiwake up --config cluster.yaml
     """
     path = given_config(config_path)
-    config = _placed(load_config(path), path, port, directory)
+    config = placed(load_config(path), path, port, directory)
     if directory is None and path is not None and (kept := kept_directory(path)) is not None:
-        _report(
+        report(
             f"using the data in {kept}, where an earlier version stored it. A relative data_directory is now resolved "
             f"from the folder of {path}: you can move the data there"
         )
@@ -114,10 +114,11 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     except Interrupted:
         if detach:
             raise
-        _report("no longer attached; a running cluster serves until `kittiwake stop`" if config.is_detached else "down")
+        report("no longer attached; a running cluster serves until `kittiwake stop`" if config.is_detached else "down")
 
 
-def _placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
+def placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
+    """Apply the options --port and --directory. Without a configuration file, the directory names the cluster."""
     if port is not None:
         config = replace(config, client_port=replace(config.client_port, port=port))
     if directory is not None:
@@ -129,7 +130,7 @@ def _placed(config: Config, path: str | None, port: int | None, directory: str |
     return config
 
 
-def _report(line: str) -> None:
+def report(line: str) -> None:
     click.echo(f"kittiwake: {line}", err=True)
 
 
@@ -187,9 +188,9 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
 
     begun_s = time.monotonic()
     check_page(config)
-    async with launch(config, fresh=fresh, say=_report) as broker, web_child(config, _report) as page:
+    async with launch(config, fresh=fresh, say=report) as broker, web_child(config, report) as page:
         signals.arm()
-        place = _short(config.directory) if config.store.url is None else "the store"
+        place = short_path(config.directory) if config.store.url is None else "the store"
         _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
         addresses = [] if page is None else address_lines(config, page.url)
@@ -207,7 +208,7 @@ async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, det
     begun_s = time.monotonic()
     if config.web.enabled:
         check_files(config)
-    broker = await start_or_attach(config, fresh=fresh, say=_report)
+    broker = await start_or_attach(config, fresh=fresh, say=report)
     signals.arm()
     _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
     status = await _settled_status(config, broker)
@@ -225,7 +226,7 @@ async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, det
         try:
             await _watch(config, broker)
         except NotRunning:
-            _report("down")
+            report("down")
 
 
 async def _settled_status(config: Config, broker: Broker) -> dict[str, Any]:
@@ -278,10 +279,10 @@ async def _watch(config: Config, broker: Broker) -> None:
         if not config.is_detached and not await broker.ray_answers():
             lines += incidents.once([RAY_IS_GONE.format(directory=state)])
         for line in lines:
-            _report(line)
+            report(line)
 
 
-def _short(folder: Path) -> str:
+def short_path(folder: Path) -> str:
     with contextlib.suppress(ValueError, RuntimeError):  # not under the home directory, or there is none
         return f"~/{folder.relative_to(Path.home())}"
     return str(folder)

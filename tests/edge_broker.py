@@ -1,0 +1,18 @@
+"""A real broker on the test's own event loop: sockets, files, MQTT and users, without Ray."""
+
+from __future__ import annotations
+
+from actors.edge.broker import single_process_broker
+from cluster.config import config_from
+
+
+def edge_config(directory, **sections):
+    """Return a configuration with free ports and no metrics. `sections` are written as in the YAML file."""
+    defaults = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"enabled": False}}
+    merged = {key: value | sections.pop(key, {}) for key, value in defaults.items()}
+    return config_from({"data_directory": str(directory), **merged, **sections})
+
+
+def edge_broker(directory, **sections):
+    """Return a context manager that runs a broker: `async with edge_broker(tmp_path) as broker: broker.url`."""
+    return single_process_broker(edge_config(directory, **sections))
