@@ -27,7 +27,7 @@ FLOORS = (
     ("wire", "yaml_lines"),
     ("language",),
     ("folding",),
-    ("conditions", "payloads"),
+    ("conditions", "payloads", "interest"),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
     ("users", "readings"),
     ("connection_point", "access_point", "matcher", "exit_point", "coordinator"),

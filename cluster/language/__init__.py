@@ -25,6 +25,7 @@
     leaves          the normal forms of single predicates
     combine         simplifies the atoms on one attribute
     holds           evaluates a normal form
+    covering        decides whether one filter matches everything that another matches
     encoding        serialises a normal form
     denormalise     converts a normal form back to a tree, for display
 
