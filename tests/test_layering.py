@@ -29,7 +29,7 @@ FLOORS = (
     ("folding",),
     ("conditions", "payloads", "interest"),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
-    ("users", "readings"),
+    ("users", "readings", "uplink"),
     ("connection_point", "access_point", "matcher", "exit_point", "coordinator"),
     ("role", "output", "sdk", "cluster"),
     ("fence", "testing", "spark"),

@@ -8,6 +8,7 @@ from cluster.connection_point.rules.conditions.requests import is_shared_subscri
 from cluster.connection_point.subscribing.subscription_intake import CHANGE_US
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
+from cluster.wire.compression import Decompressor
 from cluster.wire.results import KEY_PREFIX
 
 PUBLISH_US = 20
@@ -24,6 +25,7 @@ Each message also has a fixed cost of BIND_US microseconds.
 """
 KEEP_US = 10
 """Cost in microseconds of each publication with `valid_for`."""
+DECOMPRESS_BYTES_PER_US = 200
 MOVE_US = 5
 """Cost in microseconds of moving one queued notification when its subscription is paused or resumed."""
 
@@ -64,6 +66,9 @@ class ClientRequests:
             return frame.cost_us > 0 and parts.filter_work.must_wait(connection, None)
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
+        if isinstance(frame, frames.Compressed):  # it can be decompressed only once, so its Publish must not wait
+            after = connection.publishes_after
+            return self._membership.recovering or bool(after and not parts.journal.has(after))
         if isinstance(frame, frames.Unpublish):
             return self._membership.recovering or parts.validity.full
         return False
@@ -97,6 +102,11 @@ class ClientRequests:
             self._parts.mqtt_sessions.handle(connection, session, frame)
         elif self.must_wait(connection, frame):
             return False
+        elif type(frame) is frames.Compressed:
+            connection.decompressor = connection.decompressor or Decompressor()
+            inner = connection.decompressor.decompress(frame, self._parts.connections.frame_bytes)
+            connection.allowance -= len(inner.payload) // DECOMPRESS_BYTES_PER_US
+            return self.handle(connection, inner)
         else:
             self._request(connection, session, frame)
         return True

@@ -24,6 +24,7 @@ from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
+from cluster.wire.compression import Decompressor
 from cluster.wire.frames import Bye
 from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -98,6 +99,8 @@ class Connection:
 
     The Pong proves that the client has read that acknowledgement.
     """
+    decompressor: Decompressor | None = None
+    """The state of the client's compressed frames, from the first one on."""
 
     @property
     def awaits_login(self) -> bool:

@@ -166,6 +166,16 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     """
 
 
+class Compressed(Frame, frozen=True, array_like=True, tag=29, gc=False):
+    """A compressed Publish frame. Requires `Welcome.decompresses`."""
+
+    data: bytes
+    """The frame without its length, as the next part of the connection's raw DEFLATE stream.
+
+    Each part ends with a sync flush, without the final bytes 00 00 ff ff.
+    """
+
+
 class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     """Open the subscription `number`, or atomically replace its filter if it is already open."""
 
@@ -427,6 +437,10 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether the Define frame supports the action `retire`."""
     cluster: str = ""
     """The cluster's id: its first name, and digits drawn at random when it was created. It never changes."""
+    now_us: int = 0
+    """The broker's clock in Unix microseconds, or 0 if unknown. A gateway without a clock dates its readings by it."""
+    decompresses: bool = False
+    """Whether the broker accepts the Compressed frame."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -759,6 +773,7 @@ class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
 ClientFrame = (
     Hello
     | Publish
+    | Compressed
     | Subscribe
     | Unsubscribe
     | Consumed

@@ -126,6 +126,8 @@ class Sessions:
                 defines=True,
                 retires=True,
                 cluster=self._membership.cluster,
+                now_us=self._clock.time_us,
+                decompresses=True,
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
             ),
         )

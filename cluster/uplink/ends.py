@@ -1,0 +1,128 @@
+"""The two ends of an uplink: the source, from which it takes readings, and the destination, to which it sends them.
+
+Each end is the client side of a protocol as a state machine, with bytes in and bytes out. One object serves all the
+successive connections to its broker. Times named `uptime_us` are on a monotonic clock.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+
+import msgspec
+
+from cluster.language.normal import NormalForm
+from cluster.uplink.reading import Reading
+
+EVERYTHING: NormalForm = ((),)
+
+
+class Arrival(msgspec.Struct, array_like=True, gc=False):
+    """A reading as the source has delivered it, which is also how the outbox stores it."""
+
+    publication: bytes
+    """The encoded attributes, including those of the content (`cluster/wire/content.py`)."""
+    publisher: str
+    instance: int
+    sequence: int
+    time_us: int
+    """When the source accepted the reading, on the source's clock."""
+
+
+class End(ABC):
+    """The state of the connection to one broker."""
+
+    def __init__(self) -> None:
+        self.output: list[bytes] = []
+        """The bytes to write. The shell removes them."""
+        self.is_open = False
+        """Whether the login has succeeded on the current connection."""
+        self.closing: str | None = None
+        """Why the shell must close the connection, or None. With "", nothing has failed, and it reconnects at once."""
+        self.redirect = ""
+        """The host:port for the next connection, or "" for the configured ones. The shell resets it."""
+        self.problem = ""
+        """What the broker refuses on an open connection, for the status."""
+        self.clock_offset_us: int | None = None
+        """The broker's Unix time minus the uptime, or None if the broker does not report its time."""
+        self.clock_error_us = 0
+        """By how much `clock_offset_us` may be wrong."""
+        self.cluster = ""
+        """The id of the broker's cluster, if it has reported one."""
+
+    @abstractmethod
+    def connected(self, user: str, password: str, uptime_us: int) -> None:
+        """Start the login on a new connection."""
+
+    @abstractmethod
+    def received(self, data: bytes, uptime_us: int) -> None:
+        """Handle bytes from the broker."""
+
+    @abstractmethod
+    def tick(self, uptime_us: int) -> None:
+        """Check the timers. Called at least once a second while there is a connection."""
+
+    def disconnected(self) -> None:
+        """Discard the state of the connection that has ended."""
+        self.output.clear()
+        self.is_open, self.closing, self.problem = False, None, ""
+
+
+class Source(End):
+    """The broker whose readings are forwarded. It must keep each reading until `stored` is called."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.arrivals: list[Arrival] = []
+        """The readings that are not stored yet, in order. The protocol's flow control must bound the list."""
+        self.mark = (0, 0)
+        """A (session, position) that is stored with `arrivals` and restored after a restart, to detect duplicates."""
+        self.lost = 0
+        """The number of readings that the broker has reported as dropped. The uplink counts and resets it."""
+        self.is_subscribed = False
+        """Whether the broker has confirmed that it keeps readings for this client."""
+
+    @abstractmethod
+    def stored(self) -> None:
+        """Acknowledge and clear `arrivals`, which are on disk now."""
+
+    def want(self, interest: NormalForm | None) -> None:
+        """Subscribe to the readings that the destination wants, or to none."""
+
+
+class Destination(End):
+    """The broker to which readings are forwarded."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.instance = 0
+        """The publisher instance for the next login. The uplink sets it, and reconnects if it has changed."""
+        self.knows_interest = False
+        """Whether `interest` is current. Otherwise no reading is numbered or discarded."""
+        self.interest: NormalForm | None = EVERYTHING
+        """What the broker's subscribers wanted when it was last heard, or None for nothing."""
+        self.acknowledged = 0
+        """The sequence number up to which the broker has accepted or refused the readings of `instance`."""
+        self.refused: dict[int, str] = {}
+        """The reasons for refusals, by sequence number. The uplink removes them."""
+        self.not_retained: dict[int, str] = {}
+        """The same for readings that were delivered, but not retained."""
+        self.withdrawn: dict[str, str] = {}
+        """The answered withdrawals by key, with the reason for a refusal or "". The uplink removes them."""
+
+    @property
+    @abstractmethod
+    def credit(self) -> int:
+        """How many more readings the broker accepts now."""
+
+    @abstractmethod
+    def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
+        """Send as many of these consecutive readings as flow control allows, and return their number.
+
+        A new connection starts with the first unacknowledged reading. None stands for a numbered reading that must no
+        longer leave, and only uses up its number. `valid_for_ms` and the content's expiry count from now.
+        """
+
+    @abstractmethod
+    def withdraw(self, key: str) -> None:
+        """Remove the retained reading under `key`, and report the answer in `withdrawn`."""

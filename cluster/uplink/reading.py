@@ -1,0 +1,71 @@
+"""A reading on its way through an uplink, and the interface of the privacy rules that apply to it."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+import msgspec
+
+from cluster.language.normal import NormalForm
+from cluster.wire.content import Content
+
+
+class Reading(msgspec.Struct, gc=False):
+    """A publication with everything that travels beside its attributes."""
+
+    attributes: dict[str, Any]
+    """The attributes that filters see. An MQTT message's topic is the attribute `topic`."""
+    content: Content | None = None
+    """An MQTT message's raw payload and properties. With None, MQTT subscribers get the attributes as JSON."""
+    key: str = ""
+    """The replacing key. A retained MQTT message has its topic as the key."""
+    valid_for_ms: int = 0
+    """How long after `time_us` the reading is retained: 0 for not at all, or UNTIL_UNPUBLISHED."""
+    publisher: str = ""
+    """The client id of the publisher, or "" if it must not leave."""
+    time_us: int = 0
+    """When the first broker accepted the reading, in Unix microseconds, corrected for a wrong clock."""
+    instance: int = 0
+    sequence: int = 0
+    time_error_s: int = 0
+    """By how much `time_us` may be wrong, if the clock could not be corrected."""
+
+    @property
+    def is_withdrawal(self) -> bool:
+        """Whether the reading removes the retained reading under its key, as an empty retained MQTT message does."""
+        return bool(self.key) and not self.valid_for_ms
+
+
+class Leaves(msgspec.Struct, gc=False):
+    """The privacy rules let a reading leave in this form."""
+
+    reading: Reading
+    not_before_us: int = 0
+    """The Unix time before which it must not be sent, because its arrival would reveal a coarsened time."""
+
+
+class Withheld(msgspec.Struct, frozen=True, gc=False):
+    """The privacy rules keep a reading on the site."""
+
+    rule: str
+    """A short label for the counters, such as `never` or `unknown`."""
+
+
+class PrivacyRules(Protocol):
+    """What an uplink needs of the owner's privacy rules."""
+
+    def apply(self, reading: Reading) -> Leaves | Withheld:
+        """Return what may leave of a reading. The reading is the caller's copy, and may be changed in place."""
+
+    def local_filter(self, interest: NormalForm) -> NormalForm:
+        """Return a filter that holds for every raw reading which satisfies `interest` after `apply`."""
+
+
+class NoPrivacyRules:
+    """Lets every reading leave unchanged."""
+
+    def apply(self, reading: Reading) -> Leaves:
+        return Leaves(reading)
+
+    def local_filter(self, interest: NormalForm) -> NormalForm:
+        return interest

@@ -1,0 +1,105 @@
+"""The settings of an uplink: its connections, its outbox, and the commands that come down.
+
+The docstrings have the form that `cluster/config/sections.py` describes.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from cluster.config.base import Settings
+from cluster.duration import seconds_of
+
+OUTBOX_BYTES_MIN = 1000
+_SIZE = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(?:([kKMGT])(i?))?B?\s*")
+
+
+class BrokerSettings(Settings, frozen=True):
+    """How to reach a broker and log in. Paths are relative to the configuration file.
+
+    url: The address, such as `kittiwakes://broker.example:7400`. Several hosts are separated by commas.
+    user: The user name, if the broker has users.
+    password_file: A file with the user's secret, password or token. It is read again for every connection.
+    ca: A PEM file with the certificate authorities to trust. null uses those of the system.
+    certificate: A PEM file with a client certificate.
+    key: A PEM file with the private key of the client certificate.
+    server_name: The name that the broker's certificate must be valid for, if not the host in `url`.
+    """
+
+    url: str
+    user: str | None = None
+    password_file: str | None = None
+    ca: str | None = None
+    certificate: str | None = None
+    key: str | None = None
+    server_name: str | None = None
+
+
+class OutboxSettings(Settings, frozen=True):
+    """The readings that wait on disk to be sent upstream.
+
+    bytes: The size limit, in bytes or with a unit, such as `500MB`.
+    age: Readings that have waited this long are dropped, such as `12h` or `30d`. Time without power does not count.
+    full: What happens at the size limit. `drop_oldest` drops first the readings that upstream did not want when it was
+    last heard, and then the oldest. `block` makes the local publishers wait.
+    backlog: After an outage, `first` sends everything in order. `beside` sends new readings at once, and the backlog
+    between them.
+    send: `wanted` sends the readings that a subscriber upstream wants. `all` sends every reading, for example because
+    upstream stores them.
+    retained: `always` sends retained readings even if nobody wants them yet, because a subscriber may come later.
+    `wanted` treats them like other readings.
+    window: Maximum readings sent and not yet acknowledged. A backlog drains at up to one window per round trip.
+    compress: false sends the readings uncompressed.
+    """
+
+    bytes: int | str = "1GB"
+    age: float | str = "30d"
+    full: Literal["drop_oldest", "block"] = "drop_oldest"
+    backlog: Literal["first", "beside"] = "first"
+    send: Literal["wanted", "all"] = "wanted"
+    retained: Literal["always", "wanted"] = "always"
+    window: Annotated[int, Meta(ge=1, le=8192)] = 4096
+    compress: bool = True
+
+    def __post_init__(self) -> None:
+        if self.limit_bytes < OUTBOX_BYTES_MIN:
+            raise ValueError(f"bytes: {self.bytes!r} is less than {OUTBOX_BYTES_MIN} bytes; add a unit, as in 500MB")
+        if not self.age_s > 0:
+            raise ValueError(f"age: {self.age!r} is not longer than 0 seconds")
+
+    @property
+    def limit_bytes(self) -> int:
+        if isinstance(self.bytes, int):
+            return self.bytes
+        found = _SIZE.fullmatch(self.bytes)
+        if found is None:
+            raise ValueError(f"bytes: {self.bytes!r} is not a size, such as 500MB, 1GB or 1GiB")
+        power = " KMGT".index((found[2] or " ").upper())
+        return int(float(found[1]) * (1024 if found[3] else 1000) ** power)
+
+    @property
+    def age_s(self) -> float:
+        return seconds_of(self.age, "age")
+
+
+class DownSettings(Settings, frozen=True):
+    """The publications that come from upstream to the local subscribers, such as commands for devices.
+
+    filters: A publication comes down if it matches one of these filters, which see the topics as they are upstream.
+    expires: A publication that is older than this is dropped, so that no stale command arrives after an outage. An MQTT
+    message's own expiry interval applies too. Retained publications have only their own expiry.
+    """
+
+    filters: tuple[str, ...] = ()
+    expires: float | str = "1h"
+
+    def __post_init__(self) -> None:
+        if not self.expires_s > 0:
+            raise ValueError(f"expires: {self.expires!r} is not longer than 0 seconds")
+
+    @property
+    def expires_s(self) -> float:
+        return seconds_of(self.expires, "expires")
