@@ -178,9 +178,13 @@ class BlockingClient:
         """Acknowledge a notification of a durable session; see `Notification.ack`."""
         self._thread.run(notification.ack(upto=upto))
 
-    def refuse(self, notification: Notification) -> None:
+    def refuse(self, notification: Notification, delay: Duration = 0) -> None:
         """Request redelivery of a notification of a durable session; see `Notification.refuse`."""
-        self._thread.run(notification.refuse())
+        self._thread.run(notification.refuse(delay))
+
+    def reject(self, notification: Notification, reason: str = "") -> None:
+        """Make a notification of a durable session a dead letter; see `Notification.reject`."""
+        self._thread.run(notification.reject(reason))
 
     @property
     def limits(self) -> Limits:

@@ -39,6 +39,7 @@ nil. Its bytes reach the matchers unchanged.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Literal
 
 import msgspec
@@ -56,6 +57,9 @@ OVERLOADED = "overloaded: "
 
 UNTIL_UNPUBLISHED = (1 << 63) - 1
 """The `valid_for_ms` of a publication that is retained until it is unpublished."""
+
+REASON_BYTES = 256
+"""Maximum size of the reason for which a client rejects a notification."""
 
 KEY_BYTES = 1024
 """Maximum size of a replacing key, which identifies the retained publication that a new one replaces."""
@@ -261,7 +265,7 @@ class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
 
 
 class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
-    """Acknowledge or reject individual notifications of a durable session.
+    """Acknowledge, refuse or reject individual notifications of a durable session.
 
     The broker ignores the positions of notifications that are already acknowledged.
     """
@@ -272,6 +276,8 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
     """uint64 positions of notifications to redeliver, up to `max_deliver` times."""
     handed: bytes = b""
     """uint64 positions of notifications that were passed to the application and are not acknowledged yet."""
+    rejected: Sequence[tuple[int, str]] = ()
+    """(position, reason) of notifications that become dead letters at once. They are applied before the others."""
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
@@ -441,6 +447,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """The broker's clock in Unix microseconds, or 0 if unknown. A gateway without a clock dates its readings by it."""
     decompresses: bool = False
     """Whether the broker accepts the Compressed frame."""
+    rejects: bool = False
+    """Whether the Settle frame supports `rejected`."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -567,8 +575,8 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     """Why the notifications were dropped. `drop_oldest`: they were evicted from a full queue, or from a
     `latest_per_key` subscription at its limit. `drop_newest`: they arrived while the queue was full. `latest_per_key`:
     newer notifications with the same key replaced them. `quota`: the durable session's disk quota was full.
-    `max_deliver`: they reached the delivery limit and went to the dead-letter file. `closed`: the client closed their
-    durable subscription.
+    `max_deliver`: they reached the delivery limit and went to the dead-letter file. `rejected`: the client made them
+    dead letters. `closed`: the client closed their durable subscription.
     """
     notifications: int
     """How many notifications were dropped."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
 import struct
 
 import msgspec
 
 from cluster.client.core.attributes import Value
 from cluster.client.core.positions import Positions
+from cluster.duration import Duration, seconds_of
 from cluster.errors import SessionError
 from cluster.wire.codec import decode
 from cluster.wire.content import CONTENT, Content, has_content, take_content
@@ -210,18 +213,41 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         """
         self._of_session().acknowledge(self.position, upto=upto)
 
-    async def refuse(self) -> None:
+    async def refuse(self, delay: Duration = 0) -> None:
         """Ask the broker to redeliver this notification, unless it is already acknowledged.
 
         The first redelivery is immediate. Later ones back off from 0.1 to 60 s while other notifications continue.
         After `max_deliver` deliveries, the notification goes to the dead-letter file.
 
+        Args:
+            delay: How long to wait in addition: seconds, a string such as "5m", or a timedelta. The call itself returns
+                immediately. A reconnect ends the delay.
+
         Raises:
             SessionError: The session is not durable, or has ended.
             ConnectionLostError: The client has ended.
         """
-        self._of_session().refuse(self.position)
+        delay_s = seconds_of(delay, "delay")
+        if not 0 <= delay_s < math.inf:
+            raise ValueError(f"delay is {delay}, it must be a finite duration of at least 0")
+        if delay_s:
+            asyncio.get_running_loop().call_later(delay_s, self._of_session().refuse_later(self.position))
+        else:
+            self._of_session().refuse(self.position)
         self._holders = 0  # so that advancing the stream does not acknowledge it
+
+    async def reject(self, reason: str = "") -> None:
+        """Make this notification a dead letter now, unless it is already acknowledged.
+
+        Args:
+            reason: Stored with the dead letter, up to 256 bytes.
+
+        Raises:
+            SessionError: The session is not durable, or has ended.
+            RefusedError: The cluster is too old to support rejections.
+            ConnectionLostError: The client has ended.
+        """
+        self._of_session().reject(self.position, reason)
 
     def _of_session(self) -> Positions:
         if self._positions is None:

@@ -10,6 +10,9 @@ Reports to the broker are cumulative up to the first outstanding position, and l
 new connection repeats them all, in case one was lost, so a program never receives a notification again after
 acknowledging it.
 
+A rejection acknowledges a notification and makes it a dead letter. Each new connection repeats the latest window of
+rejections before any acknowledgement, because only those can be missing from the broker's disk.
+
 Reports also list each time that an outstanding notification was handed to the application, because only those
 deliveries count towards `max_deliver`. These entries are not repeated, since undercounting is the safe error.
 """
@@ -17,16 +20,18 @@ deliveries count towards `max_deliver`. These entries are not repeated, since un
 from __future__ import annotations
 
 import struct
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from copy import copy
 from typing import Literal
 
-from cluster.errors import KittiwakeError
+from cluster.errors import KittiwakeError, RefusedError
 from cluster.wire.codec import encode_frame
-from cluster.wire.frames import Consumed, Settle
+from cluster.wire.frames import REASON_BYTES, Consumed, Settle
 
 State = Literal["queued", "taken", "refused"]
+REJECTIONS_PER_FRAME = 8
+"""Keeps a Settle frame below the smallest frame limit."""
 
 
 class Positions:
@@ -35,9 +40,12 @@ class Positions:
     Args:
         manual: Whether only `acknowledge` settles a notification. Otherwise, consuming it does.
         changed: Called when the application acknowledges or refuses a notification, so that a report is due.
+        window: The client's receive window.
     """
 
-    def __init__(self, *, manual: bool, changed: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, *, manual: bool, changed: Callable[[], None] = lambda: None, window: int = 4096) -> None:
+        self.can_reject = False
+        """Whether the broker supports rejections."""
         self.manual = manual
         self.changed = changed
         self.over: KittiwakeError | None = None
@@ -47,6 +55,9 @@ class Positions:
         self._above: set[int] = set()  # acknowledged positions above the last cumulative report
         self._singles: list[int] = []  # those in `_above` that are not yet reported on this connection
         self._refused: list[int] = []  # refusals not yet reported
+        self._delayed: dict[int, object] = {}  # a token for each refusal that is reported later
+        self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
+        self._rejected: list[tuple[int, str]] = []  # those that are not yet reported on this connection
         self._seen: set[int] = set()  # outstanding, and handed to the application since their last arrival
         self._handed: set[int] = set()  # those in `_seen` that are not yet reported
         self._reported = 0
@@ -68,7 +79,8 @@ class Positions:
     @property
     def at_rest(self) -> bool:
         """Whether no notification is waiting to be read, and nothing remains to be reported to the broker."""
-        return not (self.queued or self._singles or self._refused or self._handed or self.upto > self._reported)
+        unreported = self._singles or self._refused or self._rejected or self._handed
+        return not (self.queued or unreported or self.upto > self._reported)
 
     def connecting(self) -> None:
         """Prepare to repeat all acknowledgements on a new connection, because earlier reports may have been lost."""
@@ -76,6 +88,8 @@ class Positions:
         self._tidy()
         self._singles = sorted(self._above)
         self._refused.clear()  # the broker redelivers all outstanding notifications anyway
+        self._delayed.clear()
+        self._rejected = list(self._rejections)
 
     def arrived(self, position: int) -> bool:
         """Record a received notification, and return whether it should be delivered rather than skipped."""
@@ -137,11 +151,38 @@ class Positions:
 
     def refuse(self, position: int) -> None:
         """Request redelivery of a notification, unless it is already acknowledged or refused."""
+        self.refuse_later(position)()
+
+    def refuse_later(self, position: int) -> Callable[[], None]:
+        """Mark a notification as refused, and return a function that requests its redelivery.
+
+        The function does nothing after an acknowledgement or a reconnect, which redelivers the notification anyway.
+        """
         self._check()
+        token = object()
         if self._outstanding.get(position) in ("taken", "queued"):
             self._set(position, "refused")
             self.hand(position)
-            self._refused.append(position)
+            self._delayed[position] = token
+
+        def request() -> None:
+            if self._delayed.get(position) is token and self.over is None:
+                del self._delayed[position]
+                self._refused.append(position)
+                self.changed()
+
+        return request
+
+    def reject(self, position: int, reason: str) -> None:
+        """Make a notification a dead letter, unless it is already acknowledged."""
+        self._check()
+        if not self.can_reject:
+            raise RefusedError("this cluster is too old for reject", code="unknown")
+        if position in self._outstanding:
+            rejection = position, reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
+            self._rejections.append(rejection)
+            self._rejected.append(rejection)
+            self._settle(position)
             self.changed()
 
     def _check(self) -> None:
@@ -159,6 +200,7 @@ class Positions:
 
     def _remove(self, position: int) -> State | None:
         self._seen.discard(position)
+        self._delayed.pop(position, None)
         self._handed.discard(position)
         return self._outstanding.pop(position, None)
 
@@ -178,7 +220,11 @@ class Positions:
 
     def report(self) -> list[bytes]:
         """Return the frames (Consumed, Settle) for acknowledgements, refusals and deliveries not yet reported."""
-        frames = []
+        rejected, self._rejected = self._rejected, []
+        frames = [
+            encode_frame(Settle(b"", b"", b"", rejected[first : first + REJECTIONS_PER_FRAME]))
+            for first in range(0, len(rejected), REJECTIONS_PER_FRAME)
+        ]
         upto = self.upto
         self._tidy()
         if upto > self._reported:

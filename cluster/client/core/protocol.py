@@ -370,11 +370,13 @@ class ClientProtocol:
             if positions is not None:
                 positions.over = SessionError("the durable session has ended, and its queued notifications are lost")
             changed = positions.changed if positions is not None else self.positions_changed
-            self.durable_inboxes.session_began(Positions(manual=self.durable.manual, changed=changed))
+            positions = Positions(manual=self.durable.manual, changed=changed, window=self.delivery.full_window)
+            self.durable_inboxes.session_began(positions)
             self._session = welcome.session
             self.sessions += 1
         else:
             self.requests.resumed()
+        positions.can_reject = welcome.rejects
         for number, filter, policy in self._listed:
             if not self.requests.knows(number):
                 self.requests.adopt(number, filter, policy)

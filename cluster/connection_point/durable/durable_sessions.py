@@ -226,7 +226,8 @@ class DurableSessions:
         now_ms = self._clock.now_ms
         # An MQTT client acknowledges each message by itself, where the SDK sends batches.
         if not (
-            durable.acknowledge(acknowledged, can_wait=session.publications.is_mqtt)
+            durable.reject(frame.rejected)
+            and durable.acknowledge(acknowledged, can_wait=session.publications.is_mqtt)
             and durable.count_handed(handed)
             and durable.refuse(refused, now_ms)
         ):

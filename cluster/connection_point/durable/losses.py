@@ -8,8 +8,8 @@ from cluster.connection_point.durable.entries import OwedNotification
 from cluster.wire import columns
 from cluster.wire.frames import Dropped
 
-QUOTA, MAX_DELIVER, CLOSED = "quota", "max_deliver", "closed"
-"""The reasons for removing a notification: quota exceeded, too many deliveries, or subscriptions closed.
+QUOTA, MAX_DELIVER, REJECTED, CLOSED = "quota", "max_deliver", "rejected", "closed"
+"""The reasons for removing a notification: over the quota, too many deliveries, rejected, or subscriptions closed.
 
 CLOSED is not a loss, but the client needs to know that the position will not be redelivered.
 """
@@ -27,7 +27,7 @@ class Losses:
 
     def removed(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
         """Record a removed notification. `sent` is True if the client may have received it."""
-        if reason == MAX_DELIVER:
+        if reason != QUOTA:
             self._dead += 1
         else:
             self._dropped += 1
@@ -65,13 +65,14 @@ class Losses:
         return frames
 
 
-def dead_letter(client_id: str, entry: OwedNotification, deliveries: int) -> bytes:
-    """Return the dead-letter line, in JSON, for a notification that was never acknowledged in `deliveries` attempts."""
+def dead_letter(client_id: str, entry: OwedNotification, deliveries: int, reason: str, error: str) -> bytes:
+    """Return the dead-letter line, in JSON, for a notification. `error` is the text of the client's rejection."""
     return msgspec.json.encode(
         {
             "client_id": client_id,
             "position": entry.position,
-            "reason": MAX_DELIVER,
+            "reason": reason,
+            **({"error": error} if error else {}),
             "deliveries": deliveries,
             "publisher": entry.run[0],
             "sequence": entry.sequence,

@@ -533,6 +533,19 @@ class DurableSession(SessionQueue):
         """
         return self._settlement.refuse(positions, now_ms)
 
+    def reject(self, rejections: Iterable[tuple[int, str]]) -> bool:
+        """Make dead letters of these (position, reason) pairs. Return False if a position was never sent."""
+        return self._settlement.reject(rejections)
+
+    def resend(self, entry: OwedNotification) -> bool:
+        """Append a dead letter to the queue. Return False if the queue is half full, so that it evicts nothing."""
+        if not self._queue.half_empty:
+            return False
+        entry.told_under = fingerprint(self.receives or "") if entry.facts else b""
+        self._delivery_progress.ready.append(self._queue.push(entry).position)
+        self.save()
+        return True
+
     @property
     def has_delayed(self) -> bool:
         return bool(self._delivery_progress.delayed)

@@ -1,7 +1,8 @@
 """Removes notifications from a durable session's queue when they are acknowledged, unwanted or over a limit.
 
 A client acknowledges single positions, or all positions up to one. A notification that the application has seen
-`max_deliver` times goes to the dead letters when it is refused or its connection ends.
+`max_deliver` times goes to the dead letters when it is refused or its connection ends. A rejected one goes there at
+once.
 
 Sending does not count as a delivery, because an application that stops early leaves most of its window unread. The SDK
 reports which notifications it passes to the application (`Settle.handed`). For MQTT clients and older SDKs, the broker
@@ -20,11 +21,12 @@ from collections.abc import Callable, Container, Iterable
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
-from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, Losses, dead_letter
+from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, REJECTED, Losses, dead_letter
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.journal import DeadLetter, Journal
 from cluster.wire import columns
 from cluster.wire.columns import Column
+from cluster.wire.frames import REASON_BYTES
 
 
 class Settlement:
@@ -119,6 +121,15 @@ class Settlement:
                 self._changed()
         return True
 
+    def reject(self, rejections: Iterable[tuple[int, str]]) -> bool:
+        """Make dead letters of these (position, reason) pairs. Return False if a position was never sent."""
+        for position, error in rejections:
+            if position > self._delivery_progress.sent:
+                return False
+            if position in self._queue.entries:
+                self._remove(self._queue.entries[position], REJECTED, error[:REASON_BYTES])
+        return True
+
     def detach(self) -> None:
         """End the connection, and treat all notifications in flight as unacknowledged."""
         progress = self._delivery_progress
@@ -155,10 +166,10 @@ class Settlement:
                 self._remove(entry, QUOTA)
             ready.popleft()
 
-    def _remove(self, entry: OwedNotification, reason: str) -> None:
-        if reason == MAX_DELIVER:
-            deliveries = self._delivery_progress.deliveries.get(entry.position, 0)
-            self._journal.write(DeadLetter(dead_letter(self._client_id, entry, deliveries)))
+    def _remove(self, entry: OwedNotification, reason: str, error: str = "") -> None:
+        if reason != QUOTA:
+            deliveries = max(1, self._delivery_progress.deliveries.get(entry.position, 0))
+            self._journal.write(DeadLetter(dead_letter(self._client_id, entry, deliveries, reason, error)))
         self._losses.removed(entry, reason, sent=self._delivery_progress.had(entry.position))
         self._settle(entry.position)
 
