@@ -20,6 +20,8 @@ EXTRA_OF = {
     **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata"), "broker"),
     "aiohttp": "web",
     "psycopg": "postgres",
+    "apprise": "apprise",
+    "confluent_kafka": "kafka",
 }
 _SHOWN = 100  # characters of a filter shown around an error
 
