@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
+
 from actors.edge.broker import single_process_broker
+from actors.storage import users_file
 from cluster.config import config_from
+from cluster.users.secrets import stored_secret
 
 
 def edge_config(directory, **sections):
@@ -11,6 +15,12 @@ def edge_config(directory, **sections):
     defaults = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"enabled": False}}
     merged = {key: value | sections.pop(key, {}) for key, value in defaults.items()}
     return config_from({"data_directory": str(directory), **merged, **sections})
+
+
+def write_users(directory, **roles):
+    """Write a users file with one user per role, as in `ana={"receive": "all"}`. Each user's secret is its name."""
+    users = {name: {"role": name, "secrets": [str(stored_secret(name))]} for name in roles}
+    users_file.write_users(directory / "users.yaml", json.dumps({"roles": roles, "users": users}))
 
 
 def edge_broker(directory, **sections):

@@ -56,6 +56,7 @@ from cluster.messages import (
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
 from cluster.role import Role, make_machine
+from cluster.users.secrets import internal_secret, stored_secret
 
 MQTT_PORT = 1883
 SLOTS = 2047
@@ -204,6 +205,7 @@ async def start_role(
         measures.answered = machine.answered
         machine.parts.filter_parsing.has_worker = True
         machine.parts.gate.identity_listeners = config.identity_listeners
+        machine.parts.gate.internal_secret = stored_secret(internal_secret(secret))
     serves_clients = peer.layer == CONNECTION_POINT
     tls = config.client_port.tls
     shell = Shell(

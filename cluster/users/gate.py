@@ -7,6 +7,7 @@ result to `Gate.checked`.
     listed in the users file, with a secret or certificate only that secret or certificate
     listed in the users file, with neither                 a token
     listed in the users file as `anonymous`                nothing
+    `kittiwake`, for the cluster's own clients             the secret that is derived from the cluster's
     not listed (a guest)                                   a token, a password that the directory accepts, or a
                                                            certificate if the file has a `certificates` section
 
@@ -37,8 +38,8 @@ from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.users.budgets import FailedLogins
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import Role, User, UsersDocument, decode, encode
-from cluster.users.names import NAME, client_name, is_topic_level, owner_of, prefix_of, user_name_error
-from cluster.users.permission import EVERYTHING_ALLOWED, Permission
+from cluster.users.names import INTERNAL_USER, NAME, client_name, is_topic_level, owner_of, prefix_of, user_name_error
+from cluster.users.permission import EVERYTHING_ALLOWED, INTERNAL_PERMISSION, Permission
 from cluster.users.secrets import StoredSecret, parse_secret
 from cluster.users.template import CLIENT, uses_client
 from cluster.users.tokens import TokenError, TokenValidator
@@ -148,6 +149,8 @@ class Gate:
         """Whether the cluster has no users, and therefore no access control."""
         self.identity_listeners: Collection[str] = ()
         """The listeners on which the client certificate replaces the user name and password."""
+        self.internal_secret: StoredSecret | None = None
+        """The secret of INTERNAL_USER, or None if that user cannot log in."""
         self._key = key
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
@@ -215,6 +218,8 @@ class Gate:
         """
         if self.is_open:
             return EVERYTHING_ALLOWED
+        if user == INTERNAL_USER:
+            return INTERNAL_PERMISSION
         role = self._role(user, guest)
         if role not in self._document.roles:
             return None
@@ -250,7 +255,7 @@ class Gate:
 
         Disabled users count. Any name may exist if users who are not in the users file can log in.
         """
-        return self.is_open or user in self._document.users or self._document.has_guests
+        return self.is_open or user == INTERNAL_USER or user in self._document.users or self._document.has_guests
 
     @property
     def takes_tokens(self) -> bool:
@@ -263,6 +268,8 @@ class Gate:
         """Authenticate a login at `now_ms` (Unix milliseconds), or return the slow check that it needs."""
         if self.is_open:
             return LoggedIn(EVERYTHING_ALLOWED, request.client_id)
+        if request.user == INTERNAL_USER and self.internal_secret and self.internal_secret.matches(request.password):
+            return self._admitted(INTERNAL_USER, request)
         if request.listener in self.identity_listeners:
             return self._by_certificate(replace(request, user="", password=""), now_ms)
         if self.takes_tokens and request.password.startswith("eyJ") and request.password.count(".") == 2:

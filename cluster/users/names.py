@@ -13,7 +13,9 @@ NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
 """Role names, and the user names that a token or the external user directory may assert."""
 NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
 USER_NAME_BYTES: Final = 256
-RESERVED_NAMES: Final = ("condition", "link", "kittiwake")
+INTERNAL_USER: Final = "kittiwake"
+"""The user of the cluster's own clients, such as an edge's uplink. It has all rights, and is in no users file."""
+RESERVED_NAMES: Final = ("condition", "link", INTERNAL_USER)
 """User names reserved for the cluster's own publications."""
 
 

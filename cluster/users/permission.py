@@ -26,7 +26,7 @@ from cluster.language.printer import literal_text, text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role
-from cluster.users.names import prefix_of
+from cluster.users.names import INTERNAL_USER, prefix_of
 from cluster.users.publishing_rights import EVERYWHERE, MALFORMED, PublishingRights, decode_values
 from cluster.users.result_grants import NOTICES, ResultGrants, unrestricted_grants, with_condition
 from cluster.users.template import ALL, CLIENT, NONE, USER, filled, filled_value, tree_of
@@ -227,7 +227,7 @@ def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm
     return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
-EVERYTHING_ALLOWED: Final = Permission(
-    "", "", Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True)
-)
+_ALL_RIGHTS: Final = Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True)
+EVERYTHING_ALLOWED: Final = Permission("", "", _ALL_RIGHTS)
 """The permission of every client in a cluster without users."""
+INTERNAL_PERMISSION: Final = Permission(INTERNAL_USER, "", _ALL_RIGHTS)

@@ -88,6 +88,11 @@ def made_secret(random: bytes) -> str:
     return base64.b32encode(random).decode().lower()
 
 
+def internal_secret(cluster_secret: bytes) -> str:
+    """Return the secret of INTERNAL_USER. It changes at every start, like the cluster's secret in `run.json`."""
+    return made_secret(hmac.digest(cluster_secret, b"internal user", "sha256")[:MADE_BYTES])
+
+
 def stored_secret(secret: str) -> StoredSecret:
     return StoredSecret(_hash(secret, b"", COST))
 

@@ -8,7 +8,7 @@ import pytest
 from actors.startup.run_files import running_at
 from cluster import connect
 from cluster.errors import ConfigError, KittiwakeError
-from tests.edge_broker import edge_broker
+from tests.edge_broker import edge_broker, write_users
 from tests.unit.conversation import conversation
 
 
@@ -60,3 +60,21 @@ async def test_settings_that_need_ray_are_refused(tmp_path):
     with pytest.raises(ConfigError, match="autoscaler: not supported in a single process"):
         async with edge_broker(tmp_path, autoscaler="policy.yaml"):
             pass
+
+
+@conversation
+async def test_the_internal_user_keeps_its_session_when_users_are_added(tmp_path):
+    def internal(broker, password):
+        return connect(broker.url, user="kittiwake", password=password, client_id="kittiwake/own", durable=True)
+
+    async with edge_broker(tmp_path) as broker, internal(broker, former := broker.internal_secret) as own:
+        await own.subscribe("exists n")
+    write_users(tmp_path, ana={"publish": "all"})
+    async with edge_broker(tmp_path) as broker:
+        async with connect(broker.url, user="ana", password="ana") as sensor:
+            await sensor.publish({"n": 1})
+        with pytest.raises(KittiwakeError, match="the name or the secret is wrong"):
+            async with internal(broker, former):
+                pass
+        async with internal(broker, broker.internal_secret) as own:
+            assert (await anext(await own.subscribe("exists n"))).attributes["n"] == 1
