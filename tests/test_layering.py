@@ -24,7 +24,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
     ("errors", "messages", "duration", "clock", "loopback", "timestamps"),
-    ("wire", "yaml_lines"),
+    ("wire", "yaml_lines", "past"),
     ("language",),
     ("folding",),
     ("conditions", "payloads", "interest"),
@@ -80,6 +80,7 @@ ALLOWED = {
     ("cluster.config.loading", "pathlib"): "load_config resolves paths, for those who act",
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",
+    ("cluster.past", "datetime"): "it parses and prints the times that it is given",
     ("cluster.timestamps", "datetime"): "it parses the timestamps that it is given",
     ("cluster.folding.spans", "datetime"): "the local calendar of a time that it is given",
     ("cluster.users.document", "pathlib"): "read_users reads a file, for those who act",

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.past import PastKeywords, past_of, split_past, with_past
 
 if TYPE_CHECKING:
     from cluster.language.filter import FilterLike
@@ -16,7 +17,7 @@ THEN = "then"
 
 
 def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> str:
-    """Return the text of a filter, followed by the rule that the keywords in `rule` describe.
+    """Return the text of a filter, followed by the rule and the `since` clause that the keywords in `rule` describe.
 
     A plain string is sent unchanged and validated only by the broker, so old clients can use newer filter syntax.
 
@@ -24,13 +25,25 @@ def filter_text(filter: FilterLike, rule: Mapping[str, Any] | None = None) -> st
         FilterError: A filter in another form, or the rule, is malformed.
     """
     rule = {name: value for name, value in (rule or {}).items() if name != "lifetime" or value is not None}
+    past = past_of(**{name: rule.pop(name) for name in PastKeywords.__annotations__ if name in rule})
+    if isinstance(filter, str) and not rule and past is None:
+        return filter
+    if isinstance(filter, str) and filter.startswith("{"):
+        filter = _document(filter)
+    elif isinstance(filter, str):
+        filter, written = split_past(filter)
+        if past is not None and written is not None:
+            raise FilterError(f"the filter has '{written.text}' already, so '{past.text}' cannot be given too")
+        past = past or written
+    return with_past(_with_rule(filter, rule), past)
+
+
+def _with_rule(filter: FilterLike, rule: Mapping[str, Any]) -> str:
     if isinstance(filter, str) and not rule:
         return filter
     # Imported lazily, so that applications with only text filters never load the parser.
     from cluster.language import as_filter
 
-    if isinstance(filter, str) and filter.startswith("{"):
-        return filter_text(_document(filter), rule)
     if isinstance(filter, str):
         text, written = split_rule(filter)
     else:
@@ -100,10 +113,19 @@ def split_rule(text: str) -> tuple[str, str]:
     from cluster.language.text import filter_and_rule
 
     try:
-        _, begin = filter_and_rule(text)
+        plain, _ = split_past(text)
+        _, begin = filter_and_rule(plain)
     except FilterError:
         return text, ""
-    return (text, "") if begin is None else (text[: begin - len(THEN)].strip(), text[begin:].strip())
+    return (text, "") if begin is None else (plain[: begin - len(THEN)].strip(), plain[begin:].strip())
+
+
+def has_past(text: str) -> bool:
+    """Return whether a subscription has a valid `since` or `warm` clause."""
+    try:
+        return split_past(text)[1] is not None
+    except FilterError:
+        return False
 
 
 def has_names(text: str) -> bool:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from cluster.duration import Duration
     from cluster.folding import keywords
     from cluster.language.filter import FilterLike
+    from cluster.past import PastKeywords
 
 Result_co = TypeVar("Result_co", covariant=True)
 
@@ -28,6 +29,7 @@ class SubscribeMethod(Protocol[Result_co]):
         policy: Policy = "block",
         initial: Initial = "none",
         lifetime: Duration | None = None,
+        **past: Unpack[PastKeywords],
     ) -> Result_co: ...
     @overload
     def __call__(

@@ -7,7 +7,7 @@ combinations.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Required, TypedDict, Unpack, overload
+from typing import TYPE_CHECKING, Any, Required, Unpack, overload
 
 from cluster.duration import Duration, seconds_of
 from cluster.errors import FilterError
@@ -17,6 +17,7 @@ from cluster.folding.query import OPTIONS, RULES, ExpectedKeys, Query, checked
 from cluster.folding.query_parser import CONDITIONS, COUNTS, NAMES, OPTION_WORDS, SPANS, TIMES, parse_option
 from cluster.folding.spans import zone_named
 from cluster.language import tree
+from cluster.past import PastKeywords
 
 if TYPE_CHECKING:
     from zoneinfo import ZoneInfo
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     Condition = str | Expression
 
 
-class TimeKeywords(TypedDict, total=False):
+class TimeKeywords(PastKeywords, total=False):
     """The keywords that every rule accepts."""
 
     ordered: bool

@@ -13,6 +13,7 @@ from cluster.folding.query_parser import parse_query
 from cluster.language.filter import json_bytes_max
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, FilterLimits
 from cluster.language.text import THEN, filter_and_rule
+from cluster.past import split_past
 
 _START = re.compile(r" opened_us [0-9]+$")
 
@@ -20,7 +21,7 @@ _START = re.compile(r" opened_us [0-9]+$")
 def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[str, Query | None]:
     """Split a subscription's text into its filter text and its parsed rule (None if it has no rule).
 
-    Any lifetime is removed from the returned rule. In the JSON form, the rule is the string under the key `then`. A
+    Any lifetime and any `since` clause are removed. In the JSON form, the rule is the string under the key `then`. A
     filter without a rule may be returned unvalidated.
 
     Raises:
@@ -51,10 +52,11 @@ def with_start(text: str, start_us: int | None) -> str:
 
 
 def plain_filter(text: str) -> str:
-    """Strip the `then lifetime ...` clause from a subscription that has no rule.
+    """Strip the `since` clause from a subscription, and the `then lifetime ...` clause if it has no rule.
 
-    Any other text is returned unchanged. The subscription must be valid.
+    The subscription must be valid.
     """
+    text, _ = split_past(text)
     filter, rule = read_subscription(text, WIDEST_LIMITS) if _may_have_lifetime(text) else (text, None)
     return filter if rule is None else text
 
@@ -64,6 +66,7 @@ def _may_have_lifetime(text: str) -> bool:
 
 
 def _read(text: str, limits: FilterLimits) -> tuple[str, Query | None]:
+    text, _ = split_past(text)
     if THEN not in text.lower():
         return text, None  # fast path: most subscriptions have no rule
     if text.startswith("{"):

@@ -108,6 +108,8 @@ class Role(Settings, frozen=True, omit_defaults=True):
     define: Which conditions the users may define and remove: `none`, `own` (named `USER/...`), or `all`.
     carry: true lets the users forward publications from elsewhere, as edges and links do: with the attribute
     `origin.cluster`, and with the raw payload of an MQTT message.
+    past: How far back the users may read stored publications with `since` and `warm`: `none`, `all`, or a duration
+    such as `7d`.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -116,6 +118,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     limits: Limits = Limits()
     define: Literal["none", "own", "all"] = "none"
     carry: bool = False
+    past: Annotated[str, msgspec.Meta(pattern=r"^(none|all|[0-9]{1,9}[smhdw])$")] = "none"
 
 
 class User(Settings, frozen=True, omit_defaults=True):

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from cluster.conditions.definition import scope_of
+from cluster.duration import seconds_of
 from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError, RefusedError
 from cluster.language.encoding import encode_normal
 from cluster.language.holds import normal_matches
@@ -50,6 +51,7 @@ class Permission:
         publishes: `all`, `none` or the text of the user's publish filter.
         defines: Which conditions the user may define: `none`, `own` or `all`.
         carries: Whether the user may publish the attribute `origin.cluster` and raw MQTT payloads.
+        past: How far back the user may read stored publications: `none`, `all` or a duration.
         names_conditions: Whether the role's `receive` tests the attribute `condition`.
         results: The condition results that the role grants.
         unrestricted_receive: Whether the user may receive everything.
@@ -58,7 +60,7 @@ class Permission:
 
     __slots__ = (
         *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
-        *("_scope", "carries", "client", "defines", "names_conditions", "results"),
+        *("_scope", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("unrestricted_publish", "unrestricted_receive", "user"),
     )
 
@@ -75,6 +77,7 @@ class Permission:
             prefix_of(user), publish, _shortened(self.publishes), values, carries=given.carry
         )
         self.carries = given.carry
+        self.past = given.past
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
@@ -138,6 +141,16 @@ class Permission:
         The result is the id of the user's receive filter, and an encoded filter for the permitted results.
         """
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
+
+    def check_past(self, age_us: int) -> None:
+        """Raise RefusedError unless the user may read stored publications of this age."""
+        if self.past == ALL or (self.past != NONE and age_us <= seconds_of(self.past, "past") * 1e6):
+            return
+        limit = (
+            "no stored publications" if self.past == NONE else f"only the stored publications of the last {self.past}"
+        )
+        reason = f"permission: this user reads {limit} (the key 'past' of the role {self.role!r})"
+        raise RefusedError(reason, code=NotPermittedError.code)
 
     def may_define(self, name: str) -> bool:
         return self.defines == ALL or (self.defines == "own" and name.startswith(f"{prefix_of(self.user)}/"))
@@ -227,7 +240,7 @@ def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm
     return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
-_ALL_RIGHTS: Final = Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True)
+_ALL_RIGHTS: Final = Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True, past=ALL)
 EVERYTHING_ALLOWED: Final = Permission("", "", _ALL_RIGHTS)
 """The permission of every client in a cluster without users."""
 INTERNAL_PERMISSION: Final = Permission(INTERNAL_USER, "", _ALL_RIGHTS)
