@@ -13,6 +13,7 @@ stages/           the stages that turn metrics into a layer's size
 decider           runs the stages for all layers
 decision          the result of one evaluation
 controller        turns decisions into resize requests, and retries failed requests
+burst             sends new subscribers to partner clusters, and meters them
 nodes             requests Ray nodes and releases them
 explain           formats decisions for `kittiwake autoscaler explain`
 decision_metrics  the autoscaler's own metrics

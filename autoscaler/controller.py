@@ -24,6 +24,7 @@ from typing import Any, Final
 
 import msgspec
 
+from autoscaler.burst import Bursting, Meter
 from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
 from autoscaler.grid import Grid
@@ -84,6 +85,8 @@ class Memory(msgspec.Struct, frozen=True):
     """The operator's override of the policy's `paused` flag, or None."""
     blocks: dict[str, Block] = {}
     """The layers whose growth was blocked because their last scale-out did not help."""
+    borrowed: dict[str, Meter] = {}
+    """The capacity borrowed from each partner cluster, by name."""
 
 
 class Entry(msgspec.Struct, kw_only=True):
@@ -121,6 +124,7 @@ class Controller:
         self._mode = memory.mode
         self._paused = memory.paused
         decider.effectiveness.blocks.update(memory.blocks)
+        self.bursting = Bursting(decider.policy, memory.borrowed)
         self._apply()
         self._now_s: float | None = None
         """The autoscaler's clock in seconds. It starts at Unix time and advances by each metrics interval's length."""
@@ -150,12 +154,17 @@ class Controller:
         return self._decider.paused
 
     @property
+    def acting(self) -> bool:
+        """Whether the autoscaler may change the cluster."""
+        return self.mode == "auto" and not self.paused
+
+    @property
     def last(self) -> Decision | None:
         return self._entries[-1].decision if self._entries else None
 
     def memory(self) -> Memory:
         """Return the autoscaler state that must survive a restart. The caller saves it whenever it changes."""
-        return Memory(self._mode, self._paused, dict(self._decider.effectiveness.blocks))
+        return Memory(self._mode, self._paused, dict(self._decider.effectiveness.blocks), self.bursting.saved)
 
     def tick(self, now_s: float, signals: Signals) -> list[ResizeRequest]:
         """Process one metrics interval at Unix time `now_s`, and return at most one resize request."""
@@ -167,6 +176,8 @@ class Controller:
             self.ended("aborted", f"its completion was not reported within {REQUEST_TIMEOUT_S:g} s")
         if decision.held == BETWEEN:
             return []
+        failure = self._failure.reason if self._failure is not None and decision.targets else ""
+        self.bursting.evaluate(now_s, decision, failure)
         entry = self._note(now_s, decision)
         if not decision.targets:
             self.planned = {}

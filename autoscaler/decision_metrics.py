@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from autoscaler.burst import Bursting
 from autoscaler.decision import Decision
 from cluster.metrics.series import Values
 
@@ -12,6 +13,19 @@ TOTAL = "decision"
 
 In `kittiwake_desired_replicas`, the other values of this label name the trigger that proposed a size.
 """
+
+
+def burst_values(bursting: Bursting) -> dict[str, Values]:
+    """Return the metrics of the capacity that is borrowed from partner clusters."""
+    meters = {(name,): meter for name, meter in bursting.meters.items()}
+    return {
+        "kittiwake_bursting": {(): bool(bursting.reason)} if meters else {},
+        "kittiwake_borrowed_subscribers": {(name,): count for name, count in bursting.served.items()},
+        "kittiwake_borrowed_subscriber_seconds_total": {
+            key: 3600 * one.subscriber_hours for key, one in meters.items()
+        },
+        "kittiwake_borrowed_cost_total": {key: one.cost for key, one in meters.items()},
+    }
 
 
 class DecisionMetrics:

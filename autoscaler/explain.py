@@ -20,6 +20,7 @@ def document(controller: Controller, count: int, timezone: str = "UTC") -> dict[
     """Return the controller's state and its last `count` decisions as plain data; `text_of` reads it."""
     entries = controller.entries(count)
     return {
+        **({"burst": controller.bursting.document()} if controller.bursting.meters else {}),
         "policy": controller.policy_name,
         "mode": controller.mode,
         "paused": controller.paused,
@@ -48,7 +49,18 @@ def text_of(explained: dict[str, Any]) -> str:
         lines += ["", *_entry(entry, zone, whole)]
     if "nodes" in explained:
         lines += ["", *_nodes(explained["nodes"], zone)]
+    if "burst" in explained:
+        lines += ["", *_burst(explained["burst"], state)]
     return "\n".join(lines)
+
+
+def _burst(burst: dict[str, Any], mode: str) -> list[str]:
+    action = "new subscribers go to partners" if mode == "auto" else f"advised, but the autoscaler is in mode {mode}"
+    lines = [f"burst: {action}, because {burst['reason']}" if burst["reason"] else "burst: none now"]
+    for name, one in burst["partners"].items():
+        used = f"{one['subscriber_hours']:,.2f} subscriber-hours in all, costing {one['cost']:.4g}"
+        lines.append(f"  {name}: {one['subscribers']:,} subscribers now; {used}")
+    return lines
 
 
 def nodes_document(planner: NodePlanner, count: int, trouble: str = "") -> dict[str, Any]:

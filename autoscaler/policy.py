@@ -456,6 +456,35 @@ class Fallback(Settings, frozen=True):
     behavior: Literal["static", "current", "current_if_higher", "current_if_lower"] = "current_if_higher"
 
 
+class Partner(Settings, frozen=True):
+    """A cluster that serves new subscribers during a burst. A link must feed it, and it must accept the same logins.
+
+    name: the partner's name in explanations and metrics.
+    url: the address at which subscribers reach the partner, such as `kittiwakes://valencia.example:7400`.
+    max_subscribers: the maximum number of subscribers to send there.
+    subscriber_hour: the hourly price of one subscriber, in `cost.currency`.
+    """
+
+    name: Name
+    url: Annotated[str, Meta(min_length=1, max_length=512)]
+    max_subscribers: Amount
+    subscriber_hour: Money = 0
+
+
+class BurstPolicy(Settings, frozen=True):
+    """Sends new subscribers to the cheapest partner while the cluster misses an objective and cannot grow.
+
+    after_s: how long an objective must be missed at a growth limit before a burst starts.
+    calm_s: how long the objectives must be met, without a layer at a growth limit, before a burst stops.
+    budget_per_hour: the maximum hourly price of all subscribers at partners, apart from `cost.budget_per_hour`.
+    """
+
+    partners: Annotated[tuple[Partner, ...], Meta(max_length=16)] = ()
+    after_s: SecondsOrNone = 30
+    calm_s: SecondsOrNone = 120
+    budget_per_hour: Annotated[float, Meta(gt=0)] | None = None
+
+
 class Metadata(Settings, frozen=True):
     """Identifies the policy.
 
@@ -493,6 +522,7 @@ class ScalingPolicy(Settings, frozen=True):
     capacity: CapacityPolicy = CapacityPolicy()
     guards: Guards = Guards()
     fallback: Fallback = Fallback()
+    burst: BurstPolicy = BurstPolicy()
 
     @property
     def scale_down_window_s(self) -> float:

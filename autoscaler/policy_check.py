@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from zoneinfo import ZoneInfo
 
@@ -25,6 +26,7 @@ from cluster.messages import CONNECTION_POINT, MATCHER
 from cluster.yaml_lines import Path
 
 Found = Iterator[tuple[Path, str]]
+_URL = re.compile(r"kittiwakes?://(?:(?:[\w.-]+|\[[\w:.%]+\])(?::\d{1,5})?(?:,(?!$)|/?$))+")
 
 
 def contradictions(policy: ScalingPolicy) -> Found:
@@ -39,6 +41,7 @@ def contradictions(policy: ScalingPolicy) -> Found:
     yield from _ratios(layers)
     yield from _cost(policy, layers)
     yield from _forecast(policy, layers)
+    yield from _burst(policy)
     yield from _rest(policy, layers)
 
 
@@ -196,6 +199,18 @@ def _forecast(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:
                 (*path, "min_replicas"),
                 f"{one.min_replicas} is above the layer's max_replicas ({layer.max_replicas})",
             )
+
+
+def _burst(policy: ScalingPolicy) -> Found:
+    partners = policy.burst.partners
+    if partners and not policy.slo:
+        yield ("burst", "partners"), "a burst starts when an objective is missed, and there is none in slo"
+    for place, one in enumerate(partners):
+        for key in ("name", "url"):
+            if any(getattr(one, key) == getattr(other, key) for other in partners[:place]):
+                yield ("burst", "partners", place, key), f"{getattr(one, key)} is listed twice"
+        if _URL.fullmatch(one.url) is None:
+            yield ("burst", "partners", place, "url"), "expected kittiwake://HOST:PORT or kittiwakes://HOST:PORT"
 
 
 def _rest(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:

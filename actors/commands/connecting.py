@@ -23,8 +23,8 @@ PASSWORD_VARIABLE = "KITTIWAKE_PASSWORD"
 
 
 @contextlib.asynccontextmanager
-async def connected(options: ClientOptions) -> AsyncIterator[Client]:
-    """Yield a connected client, prompting for a password if one is needed."""
+async def connected(options: ClientOptions, *, burst: bool = False) -> AsyncIterator[Client]:
+    """Yield a connected client, prompting for a password if one is needed. `burst` is as in `connect`."""
     from cluster.client import connect
 
     password = None  # the client then reads KITTIWAKE_PASSWORD
@@ -34,7 +34,7 @@ async def connected(options: ClientOptions) -> AsyncIterator[Client]:
     progress.step(f"trying to reach {whole_url(options.url)}")
     try:
         async with connect(
-            options.url, client_id=options.client_id, user=options.user, password=password, ca=options.ca
+            options.url, client_id=options.client_id, user=options.user, password=password, ca=options.ca, burst=burst
         ) as client:
             progress.done()
             yield client

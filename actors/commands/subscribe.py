@@ -153,7 +153,9 @@ async def _subscribe(
     silent = set(range(len(filters)))
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
-    async with connected(options) as client:
+    # A partner cluster has neither this cluster's conditions nor all of its retained readings.
+    is_portable = initial == "none" and not any("condition" in one for one in filters)
+    async with connected(options, burst=is_portable) as client:
         try:
             if context:
                 await client.set_context(context)

@@ -24,7 +24,7 @@ import msgspec
 from actors.storage.store import AutoscalerFile, AutoscalerStore
 from autoscaler.controller import MODES, Controller, Memory, ResizeRequest
 from autoscaler.decider import Decider
-from autoscaler.decision_metrics import DecisionMetrics
+from autoscaler.decision_metrics import DecisionMetrics, burst_values
 from autoscaler.explain import document, nodes_document
 from autoscaler.inputs.observer import Observer
 from autoscaler.inputs.signals import Signals
@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from actors.supervision.growing import Growth
 
 RETRY_S = 10.0
+QUOTAS_VALID_S = 5.0
+"""How long connection points go on referring subscribers to partners after the autoscaler has missed an interval."""
 SIGNALS = "signals"
 """The folder, in the data directory, where the load metrics that the autoscaler sees are recorded."""
 SHOWN = 1
@@ -109,7 +111,7 @@ class Autoscaling:
             self._files.shutdown(wait=True)
 
     def series(self) -> Iterator[Series]:
-        return autoscaler_series(self._decision_metrics.values())
+        return autoscaler_series(self._decision_metrics.values() | burst_values(self._controller.bursting))
 
     # The loop ----------------------------------------------------------------------------------------------------
 
@@ -140,21 +142,35 @@ class Autoscaling:
         if self._record:
             self._files.submit(self._recorded, now_s, signals)
         self._follow()
-        before = self._controller.last
+        before, burst_reason = self._controller.last, self._controller.bursting.reason
         for resizing in self._controller.tick(now_s, signals):
             self._request(resizing)
         decision = self._controller.last
         if decision is not None and decision is not before:
             self._decision_metrics.add(decision)
             self._log_decision()
+        if self._policy.burst.partners:
+            self._borrow(signals.interval_s, burst_reason)
         if self._controller.memory() != self._memory:
             self._save_state()
         self._plan_nodes(now_s, signals)
 
     def _plan_nodes(self, now_s: float, signals: Signals) -> None:
         if self._growth is not None:
-            acting = self._controller.mode == "auto" and not self._controller.paused
-            self._growth.tick(now_s, signals, self._controller.last, self._ask, acting=acting)
+            self._growth.tick(now_s, signals, self._controller.last, self._ask, acting=self._controller.acting)
+
+    def _borrow(self, interval_s: float, former_reason: str) -> None:
+        """Pass the limits for partner clusters to the coordinator, and meter the subscribers that it reports there."""
+        bursting, acting = self._controller.bursting, self._controller.acting
+        if bursting.reason and not former_reason:
+            verb = "sends" if acting else "advises sending"
+            log.warning("the autoscaler %s new subscribers to partners: %s", verb, bursting.reason)
+        elif former_reason and not bursting.reason:
+            log.warning("the autoscaler has ended the burst: new subscribers stay here")
+        valid_ms = round(1000 * (QUOTAS_VALID_S + self._policy.metrics_interval_s))
+        answer = self._ask("burst", {"limits": bursting.limits(acting=acting), "valid_ms": valid_ms})
+        if not answer.error:
+            bursting.meter(interval_s, msgspec.json.decode(answer.document)["served"])
 
     def _log_decision(self) -> None:
         """Log the warnings and recommendations in the autoscaler's latest decision."""

@@ -74,7 +74,7 @@ def remote_client(config: Config, url: str) -> Client:
     """Return a client for the cluster at `url`. Raises ConfigError if the secret cannot be read."""
     settings = config.web
     user, secret = (None, None) if settings.password_file is None else (settings.user, read_secret(config))
-    return connect(url, user=user, password=secret, ca=settings.ca, connect_timeout_s=CONNECT_S)
+    return connect(url, user=user, password=secret, ca=settings.ca, connect_timeout_s=CONNECT_S, burst=False)
 
 
 def local_client(

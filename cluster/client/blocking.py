@@ -67,6 +67,7 @@ def connect_sync(
     rng: random.Random | None = None,
     instance: int | None = None,
     first_sequence: int = 1,
+    burst: bool | None = None,
 ) -> BlockingClient:
     """Connect to a cluster and return a blocking client, for use as `with connect_sync(...) as client`.
 
@@ -93,6 +94,7 @@ def connect_sync(
         rng=rng,
         instance=instance,
         first_sequence=first_sequence,
+        burst=burst,
     )
     thread = LoopThread()
     try:

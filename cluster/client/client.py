@@ -19,6 +19,7 @@ from cluster.client.address import (
     DEFAULT_URL,
     TLS_SCHEME,
     Connector,
+    Ways,
     address_connector,
     has_tls,
     parse_url,
@@ -27,7 +28,7 @@ from cluster.client.address import (
     whole_url,
 )
 from cluster.client.channel import Channel
-from cluster.client.connection import Callbacks, ClientConnection
+from cluster.client.connection import Bursting, Callbacks, ClientConnection
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.client.core.protocol import ClientProtocol, Durable, publication_limits
 from cluster.client.credentials import (
@@ -74,6 +75,7 @@ def connect(
     rng: random.Random | None = None,
     instance: int | None = None,
     first_sequence: int = 1,
+    burst: bool | None = None,
 ) -> Client:
     """Create a client for the cluster at `url`, for use as `async with connect(...) as client` or `await connect(...)`.
 
@@ -119,6 +121,9 @@ def connect(
             can republish the rest, in the same order, without loss or duplicates. Only one process may use an instance
             at a time, because two such processes keep taking over each other's connection.
         first_sequence: The sequence number of the first publication.
+        burst: Whether an overloaded cluster may send this client to a partner cluster; see `Client.partner`. Use True
+            only if the client never publishes. None allows it if the user's role cannot publish. A durable client
+            always stays.
 
     Raises:
         ConfigError: An argument is invalid, or the password would be sent to another machine without TLS.
@@ -142,6 +147,15 @@ def connect(
         raise ConfigError(f"{unused[0]} is for TLS, and {url} is without: its address would begin with {TLS_SCHEME}")
     else:
         connectors, resolve = plain_ways(hosts, secret=secret if password else "")
+
+    def partner_ways(partner: str) -> Ways:
+        if has_tls(partner):
+            return tls_ways(parse_url(partner), Tls(ca, certificate), None)
+        if has_tls(url):
+            raise ConfigError(f"this client uses TLS, and {partner} is without")
+        return plain_ways(parse_url(partner), secret=secret if password else "")
+
+    stays = burst is False or durable or connector is not None
     if client_id is None and certificate is not None and not durable:
         client_id = drawn_client_id(user or "", known_later=True)
     return Client(
@@ -163,6 +177,7 @@ def connect(
         resolve=resolve,
         instance=instance,
         first_sequence=first_sequence,
+        bursting=None if stays else Bursting(bool(burst), partner_ways),
     )
 
 
@@ -176,6 +191,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         connectors: Functions that open a transport, which connection attempts use in turn.
         url: The name of the cluster in error messages.
         resolve: Returns a connector for a `host:port` to which the broker redirects the client.
+        bursting: How to reach a partner cluster, or None if the client must stay at this cluster.
     """
 
     def __init__(
@@ -199,6 +215,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         resolve: Callable[[str], Connector] = address_connector,
         instance: int | None = None,
         first_sequence: int = 1,
+        bursting: Bursting | None = None,
     ) -> None:
         expires = None if expires is None else math.ceil(_seconds(expires, "expires"))
         connect_timeout_s = _seconds(connect_timeout_s, "connect_timeout_s")
@@ -249,6 +266,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
             reconnect=reconnect,
             backoff_s=backoff_s,
             rng=rng if rng is not None else random.Random(),
+            bursting=bursting,
         )
 
     # Properties
@@ -266,6 +284,11 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         addresses.
         """
         return self._connection.url(self._url)
+
+    @property
+    def partner(self) -> str | None:
+        """The URL of the partner cluster that serves this client because its own is overloaded, or None."""
+        return self._connection.partner if self.connected else None
 
     @property
     def instance(self) -> int:

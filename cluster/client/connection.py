@@ -6,6 +6,8 @@ happens in transport callbacks.
     redirect    another connection point stores the durable session, so the client reconnects there immediately
     migration   the connection point is being removed, so the client connects to another one and keeps the old
                 connection until it has drained (`core/move.py`)
+    referral    the cluster is overloaded, so a new subscriber connects to a partner cluster, and returns when that
+                connection ends (`connection_point/clients/referrals.py`)
     renewal     halfway through a token's remaining lifetime, the client sends a new one on the open connection
 """
 
@@ -20,6 +22,7 @@ from cluster.client.address import (
     SCHEME,
     TLS_SCHEME,
     Connector,
+    Ways,
     has_tls,
     join_url,
     parse_address,
@@ -30,6 +33,7 @@ from cluster.client.channel import Channel
 from cluster.client.core.backoff import Backoff
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
+from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.publishing import Offer
 from cluster.client.core.requests import Request
 from cluster.client.credentials import Credentials
@@ -37,10 +41,12 @@ from cluster.client.link import Link
 from cluster.client.notices import Notices
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
-from cluster.wire.frames import TokenRenewed, Welcome
+from cluster.wire.frames import Referral, TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
 """Timeout from opening the transport to the broker's Welcome frame, unless the connector sets `patience_s`."""
+PARTNER_TIMEOUT_S = 3.0
+"""The same timeout at a partner cluster, which must leave time to return and log in at home."""
 PASSWORD_TIMEOUT_S = 10.0
 RENEWAL_S_MIN = 0.1
 """Minimum delay between token renewals, since a password function may keep returning an almost expired token."""
@@ -64,6 +70,17 @@ class Callbacks(NamedTuple):
     """Called once, when the client has ended permanently."""
 
 
+class Bursting(NamedTuple):
+    """Lets a client follow a referral to a partner cluster."""
+
+    subscribes_only: bool
+    ways: Callable[[str], Ways]
+    """Returns the connectors for a partner's URL. Raises ConfigError if the client must not connect there."""
+
+
+_IGNORED = Callbacks(*[lambda _: None] * 4)
+
+
 class ClientConnection:
     """Manages a client's successive connections. There are two at once during a migration.
 
@@ -82,7 +99,17 @@ class ClientConnection:
         reconnect: bool,
         backoff_s: tuple[float, float],
         rng: random.Random,
+        bursting: Bursting | None = None,
     ) -> None:
+        self._bursting = bursting
+        self._referred: Ended | None = None
+        """The referral to a partner cluster, until the client has followed it."""
+        self.partner: str | None = None
+        """The URL of the partner cluster to which the client is connected or connecting."""
+        self._ticket: ClientConnection | None = None
+        """While a partner serves the client, an idle connection to its own cluster, which meters the partner by it."""
+        if bursting is not None:
+            self._offer(bursting, [], channel.protocol)
         self._channel = channel
         self._protocol = channel.protocol
         self._notices = notices
@@ -162,7 +189,7 @@ class ClientConnection:
 
     def url(self, given: str) -> str:
         """Return the URL `given`, extended with the addresses learned from the broker; see `Client.url`."""
-        if not self._named:
+        if not self._named or self.partner is not None:
             return given
         is_url = given.startswith((SCHEME, TLS_SCHEME))
         addresses = parse_url(given) if is_url else []  # a custom connector has no URL
@@ -180,6 +207,8 @@ class ClientConnection:
             attempts += 1
             began = loop.time()
             opened, self.trouble = await self._connection(connector)
+            if self._referred is not None:
+                opened, self.trouble = await self._follow_referrals(connector)
             for _ in range(REDIRECTS_MAX):
                 if not self._redirected or self._channel.failure is not None:
                     break
@@ -213,6 +242,58 @@ class ClientConnection:
                 attempts -= 1  # retry the same host first, because it stores the durable session
             await asyncio.sleep(self._backoff.next_delay_s(loop.time(), self._bye))
 
+    @staticmethod
+    def _offer(bursting: Bursting, declined: list[str], protocol: ClientProtocol) -> None:
+        protocol.referral = Referral(bursting.subscribes_only, declined)
+
+    async def _follow_referrals(self, home: Connector) -> tuple[bool, str]:
+        """Try the partners that `home` names, until one or `home` itself accepts. Returns the same as `_connection`."""
+        assert self._bursting is not None, "a referral that the client has not offered to follow"
+        declined: list[str] = []
+        opened, trouble = False, self.trouble
+        while (referred := self._referred) is not None and referred.address not in declined:
+            self._referred = None
+            opened, trouble = await self._at_partner(self._bursting, referred)
+            if opened or self._channel.failure is not None:
+                self._offer(self._bursting, [], self._protocol)
+                break
+            self._notices.referred(referred.address, trouble)
+            declined = [*declined, referred.address]
+            self._offer(self._bursting, declined, self._protocol)
+            opened, trouble = await self._connection(home)
+        self._referred = None
+        return opened, trouble
+
+    async def _at_partner(self, bursting: Bursting, referred: Ended) -> tuple[bool, str]:
+        """Run the client at a partner cluster until the connection ends. Returns the same as `_connection`."""
+        try:
+            connectors, resolve = bursting.ways(referred.address)
+        except ConfigError as error:
+            return False, str(error)
+        home = self._given, self._connectors, self._resolve, self._named, self._former_named
+        protocol = ClientProtocol(self._protocol.client_id, self._protocol.instance, 1)
+        protocol.referral = Referral(served_by=referred.address)
+        ticket = self._ticket = ClientConnection(
+            *(Channel(protocol), Notices(protocol), _IGNORED, self._connectors, self._resolve, self._credentials),
+            reconnect=True,
+            backoff_s=(0.05, 5.0),
+            rng=random.Random(),
+        )
+        self.partner, self._resolve, self._protocol.referral = (
+            referred.address,
+            resolve,
+            Referral(referrer=referred.cluster),
+        )
+        try:
+            opened, trouble = await self._connection(random.choice(connectors), PARTNER_TIMEOUT_S)
+            while self._addresses:
+                _, trouble = await self._move()
+            return opened, trouble
+        finally:
+            ticket.stop(ConnectionLostError("the client has left the partner"), goodbye=True)
+            self._given, self._connectors, self._resolve, self._named, self._former_named = home
+            self.partner = self._ticket = None
+
     async def _move(self) -> tuple[bool, str]:
         """Try the migration addresses in turn until one accepts the login. Returns the same as `_connection`."""
         addresses, self._addresses = self._addresses, []
@@ -223,11 +304,11 @@ class ClientConnection:
                 break
         return opened, trouble
 
-    async def _connection(self, connector: Connector) -> tuple[bool, str]:
+    async def _connection(self, connector: Connector, patience_s: float | None = None) -> tuple[bool, str]:
         """Run one connection until it ends. Return whether the login succeeded, and why the connection ended."""
         self._channel.link = link = Link(self)
         self.error, self._bye = None, ""
-        patience_s = getattr(connector, "patience_s", None) or ATTEMPT_TIMEOUT_S
+        patience_s = patience_s or getattr(connector, "patience_s", None) or ATTEMPT_TIMEOUT_S
         try:
             try:
                 self._password = await self._read_password()
@@ -355,6 +436,11 @@ class ClientConnection:
             self._notices.warned(outcome.number, outcome.warning)
         elif isinstance(outcome, Opened):
             self.count += 1
+            if self._ticket is not None and self._ticket.supervisor is None:
+                self._ticket.start()
+                self._notices.referred(self.partner or "")
+            elif self._bursting is not None and self.partner is None:
+                self._protocol.referral = None  # only new subscribers are referred
             self._callbacks.opened(outcome.welcome)
             self._plan_renewal(outcome.welcome.ends_in_ms)
             link.start_heartbeat(outcome.welcome.heartbeat_ms / 1000)
@@ -417,7 +503,13 @@ class ClientConnection:
             self._part(link, asked)
 
     def _ended(self, link: Link, outcome: Ended) -> None:
-        if not outcome.reconnect:
-            self._fail(ConnectionLostError(outcome.reason, reason_code=outcome.code))
-        self._redirected, self._bye = outcome.address, outcome.code
+        is_login = not link.opened.done()
+        if is_login and self.partner is not None:
+            pass  # whatever the partner's reason, the client returns to its own cluster
+        elif is_login and outcome.code == "partner" and self._bursting is not None:
+            self._referred = outcome
+        else:
+            if not outcome.reconnect:
+                self._fail(ConnectionLostError(outcome.reason, reason_code=outcome.code))
+            self._redirected, self._bye = outcome.address, outcome.code
         link.end(f"{outcome.code}: {outcome.reason}")

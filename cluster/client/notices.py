@@ -41,6 +41,11 @@ class Notices:
             self._reasons.add(reason)
             LOG.warning("%s: cannot connect: %s; still trying", self._protocol.client_id, reason)
 
+    def referred(self, url: str, trouble: str = "") -> None:
+        """Log that a partner cluster serves the client, or why it does not."""
+        outcome = f"which failed: {trouble}" if trouble else "which serves this client now"
+        LOG.warning("%s: the cluster is overloaded and refers to %s, %s", self._protocol.client_id, url, outcome)
+
     def renewed(self, failure: str) -> None:
         """Log a failed token renewal, unless the previous one failed for the same reason. "" means success."""
         if failure and failure != self._not_renewed:

@@ -52,6 +52,7 @@ from cluster.messages import (
     Prepare,
     Rebuild,
     Recover,
+    ReferralQuotas,
     Relay,
     Relayed,
     Resume,
@@ -141,6 +142,8 @@ class PeerMessages:
                 parts.condition_requests.answered(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
+            case ReferralQuotas():
+                self._out.append(Send(peer, parts.login.referrals.set_quotas(message)))
             case Install():
                 view_changes.install(view_of(message))
             case Prepare():

@@ -37,6 +37,7 @@
     retirements        asks the connection points to delete a device's rule state
     conditions         distributes and starts conditions, and expires leases
     users              distributes the user list
+    referrals          divides the capacity of partner clusters among the connection points
     requests           dispatches operator requests
 
 Each component receives its dependencies as constructor arguments.

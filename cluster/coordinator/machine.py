@@ -88,6 +88,7 @@ from cluster.messages import (
     Peer,
     Rebuilt,
     Received,
+    Referred,
     Report,
     SeenLately,
     Send,
@@ -282,6 +283,8 @@ class Coordinator:
                 self._conditions.take(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
+            case Referred():
+                self._requests.referrals.reported(peer, message)
             case AskSeen() | SeenLately():
                 self._attributes.take(peer, message)
             case Emptied(number):

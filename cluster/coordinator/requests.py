@@ -11,6 +11,7 @@ from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.queries import Queries
+from cluster.coordinator.referrals import ReferralDistribution
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.target import TargetError
@@ -47,6 +48,7 @@ class OperatorRequests:
         self._users = users
         self._conditions = conditions
         self._drains = drains
+        self.referrals = ReferralDistribution(shared)
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
         """Return the reply to a request, without waiting for any operation that the request starts."""
@@ -74,6 +76,8 @@ class OperatorRequests:
                     document = {"operations": msgspec.to_builtins(operations)}
                 case "conditions":
                     document = self._conditions.answer(request.arguments)
+                case "burst":
+                    document = self.referrals.answer(request.arguments)
                 case "users":
                     document = self._users.answer(request.arguments)
                 case _:

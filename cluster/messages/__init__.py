@@ -16,6 +16,7 @@
     sessions             where each client is logged in, and where its durable session is stored
     attributes           the attribute names and types of recent publications
     operators            operator requests and replies
+    referrals            sending new subscribers to partner clusters
     users                distribution of users and permissions
     conditions           distribution and control of defined conditions
     events, instructions the inputs and outputs of state machines
@@ -190,6 +191,7 @@ from cluster.messages.publications import (
     Run,
 )
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
+from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
 from cluster.messages.relay import Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
@@ -267,6 +269,7 @@ AnyMessage = (
     | RecoveryMessage
     | Relay
     | AttributeMessage
+    | ReferralMessage
     | UsersMessage
     | ConditionMessage
 )
@@ -420,6 +423,8 @@ __all__ = [
     "Rebuilt",
     "Received",
     "Recover",
+    "ReferralQuotas",
+    "Referred",
     "Relay",
     "Relayed",
     "Renew",

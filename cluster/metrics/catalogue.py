@@ -579,6 +579,12 @@ AUTOSCALER = (
     ),
     _gauge("karp_flatt", COORDINATOR, "Experimentally determined serial fraction (Karp and Flatt).", labels=("layer",)),
     _gauge("cost_per_hour", COORDINATOR, "Hourly price of the running slices, in the policy's currency.", labels=()),
+    _gauge("bursting", COORDINATOR, "1 while the policy calls for sending subscribers to partners.", labels=()),
+    _gauge("borrowed_subscribers", COORDINATOR, "Subscribers that a partner cluster serves.", labels=("partner",)),
+    _counter(
+        "borrowed_subscriber_seconds", COORDINATOR, "Time that subscribers spent at a partner.", labels=("partner",)
+    ),
+    _counter("borrowed_cost", COORDINATOR, "Price of that time, in the policy's currency.", labels=("partner",)),
     _gauge(
         "slo_budget_left",
         COORDINATOR,

@@ -81,6 +81,19 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=
 # Frames sent by the client
 
 
+class Referral(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The part of a login that lets an overloaded cluster send a new subscriber to a partner cluster."""
+
+    subscribes_only: bool = False
+    """Whether the client will not publish. Otherwise it is referred only if its role cannot publish."""
+    declined: list[str] = []
+    """The URLs of the partners that this client has just tried in vain."""
+    referrer: str = ""
+    """In a login at the partner, the id of the cluster that sent the client."""
+    served_by: str = ""
+    """In the idle connection that a referred client keeps to its own cluster for metering, the partner's URL."""
+
+
 class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """The login request, which must be the first frame on a connection and may have at most 4 kB."""
 
@@ -128,6 +141,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the client reports which notifications reached the application. Only those count for `max_deliver`."""
     skips: bool = False
     """Whether the client can decode the Skipped frame."""
+    referral: Referral | None = None
+    """Set if the client can follow Bye `partner`, or has followed it."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -630,12 +645,15 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
     slow, shutdown, or one of the following codes. `login`: authentication failed. `expired`: the login token has
     expired. `moved`: another connection of the same client instance has taken over. `redirect`: the durable session is
     stored by the connection point at `address`. `unavailable`: the durable session's connection point is not running or
-    not known yet. `durable`: the broker cannot provide the durable session that Hello requested.
+    not known yet. `durable`: the broker cannot provide the durable session that Hello requested. `partner`: the
+    client should log in at the cluster with the URL `address`, or return to its own cluster if there is no address.
     """
     reason: str
     """Why the connection closes, as a message for people."""
     address: str = ""
-    """With the code `redirect`, the host:port to connect to instead, or "" to try the same one again. Otherwise ""."""
+    """With the code `redirect`, the host:port to connect to instead, or "" to try the same one again."""
+    cluster: str = ""
+    """With the code `partner`, the id of the cluster that refers the client."""
 
 
 class Move(Frame, frozen=True, array_like=True, tag=73, gc=False):

@@ -29,6 +29,8 @@ class Ended:
     reconnect: bool
     address: str = ""
     """For a redirect, the address of the connection point that stores the durable session."""
+    cluster: str = ""
+    """For a referral to the partner cluster at `address`, the id of the referring cluster."""
 
 
 @dataclass(frozen=True, slots=True)

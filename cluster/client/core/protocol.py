@@ -58,6 +58,7 @@ from cluster.wire.frames import (
     NotifyValid,
     Ping,
     Pong,
+    Referral,
     Refused,
     RenewToken,
     ServerFrame,
@@ -149,6 +150,8 @@ class ClientProtocol:
         """Called when the application acknowledges or refuses a notification."""
         self.former: FormerSession | None = None
         """During a migration, the session at the old connection point."""
+        self.referral: Referral | None = None
+        """What the next login says about partner clusters, or None if the client must stay at this cluster."""
         self.byes: Counter[str] = Counter()
         self.asked: list[str] = []
         """The addresses of a second migration that was requested while the first was still in progress."""
@@ -173,6 +176,7 @@ class ClientProtocol:
             folds=True,
             shared_rules=True,
             skips=True,
+            referral=self.referral,
         )
         if self.durable is not None:
             hello = msgspec.structs.replace(
@@ -185,8 +189,13 @@ class ClientProtocol:
                 session=self._session or 0,
             )
         elif self.former is not None:
-            hello = msgspec.structs.replace(hello, moving=True)
+            hello = msgspec.structs.replace(hello, moving=True, referral=self._referral_when_moving)
         self._output = [encode_frame(hello)]
+
+    @property
+    def _referral_when_moving(self) -> Referral | None:
+        """A migrating client stays at its cluster. Only a connection that meters a partner still says so."""
+        return self.referral if self.referral is not None and self.referral.served_by else None
 
     def connection_lost(self) -> None:
         """Handle a lost connection. Unacknowledged publications and requests are resent on the next one."""
@@ -343,7 +352,7 @@ class ClientProtocol:
             reason += "; for a long password or token client_limits.first_frame_bytes may be up to 8192"
         self.state = "ended"
         self.byes[bye.code] += 1
-        return Ended(bye.code, reason, again, bye.address)
+        return Ended(bye.code, reason, again, bye.address, bye.cluster)
 
     def _greet(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
         """Handle a frame of the broker's login reply.

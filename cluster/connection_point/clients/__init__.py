@@ -8,6 +8,7 @@ connections        opens, pings and closes connections
 turns              schedules the clients' frames fairly
 authentication     checks credentials, and delays refusals
 login              validates Hello and attaches a session
+referrals          sends new subscribers to a partner cluster during a burst
 sessions           creates sessions and sends Welcome
 takeovers          orders an MQTT client's new connection after its old one
 admission          throttles accepting after failed connections

@@ -162,7 +162,7 @@ class Connections:
         Args:
             is_logged: The caller has already logged the reason.
         """
-        if bye.code not in ROUTINE and not is_logged:
+        if bye.code not in ROUTINE and not bye.cluster and not is_logged:
             self._log(connection, bye)
         if connection.session is not None:
             self._drop_reports.send(connection.session)

@@ -8,6 +8,7 @@ from functools import partial
 from cluster.config import Config
 from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.referrals import Referrals
 from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.durable.durable_sessions import DurableSessions
@@ -84,6 +85,7 @@ class Login:
         self._durable_sessions = durable_sessions
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
+        self.referrals = Referrals(clock, membership)
         self.stops = False
         """The cluster is shutting down, so logins are refused."""
         self._asking: Counter[str] = Counter()
@@ -143,6 +145,7 @@ class Login:
             raise Refusal("shutdown", "this connection point is about to leave")
         if self.stops:
             raise Refusal("shutdown", "the cluster stops")
+        self.referrals.check(connection, hello)
         if hello.durable:
             if not 0 <= hello.expires_s <= self._durable.expires_s_max:
                 limit = self._durable.expires_s_max
@@ -273,6 +276,7 @@ class Login:
         """Cancel a closed connection's login attempt, and stop counting it towards its user's connection limit."""
         self._authentication.cancel(connection.number)
         self._held.pop(connection.number, None)
+        self.referrals.left(connection)
         if connection.counted:
             _decrement(self._users, connection.counted)
 

@@ -1,0 +1,169 @@
+"""Bursting: the decision, the simulated flash crowd, and referrals between real brokers."""
+
+import asyncio
+import contextlib
+import socket
+
+import msgspec
+import pytest
+
+from actors.supervision.autoscaling import Autoscaling, read_memory
+from autoscaler.burst import Bursting, Meter
+from autoscaler.decision import Decision, LayerDecision, Stage
+from autoscaler.explain import text_of
+from autoscaler.policy_file import PolicyFileError, policy_of
+from cluster.client import connect
+from cluster.users.secrets import stored_secret
+from tests.autoscale.burst import PARTNERS, POLICY, crowd
+from tests.edge_broker import edge_broker
+from tests.selection import slow
+from tests.unit.conversation import conversation
+
+SEVILLA, VALENCIA = "kittiwakes://sevilla.example", "kittiwakes://valencia.example"
+
+
+def bursting(more="", meters=None):
+    return Bursting(policy_of((POLICY % 4 + PARTNERS + more).encode()), meters or {})
+
+
+def decision(latency_ms, blocked=None, target=4):
+    stage = Stage(name="gates", before=6, after=target, reason="no money", blocked=blocked)
+    layer = LayerDecision(layer="matcher", size=4, target=target, stages=(stage,))
+    return Decision(at_s=0, epoch=1, layers=(layer,), slo_ms={"delay": latency_ms})
+
+
+@pytest.mark.parametrize(
+    ("seen", "starts"),
+    [
+        (decision(80, "budget"), True),
+        (decision(20, "budget"), False),
+        (decision(80), False),
+        (decision(80, "delay"), False),
+        (decision(80, "budget", target=5), False),
+    ],
+)
+def test_a_burst_needs_a_missed_objective_and_refused_growth(seen, starts):
+    burst = bursting()
+    burst.evaluate(0, seen)
+    burst.evaluate(9, seen)
+    assert not burst.reason
+    burst.evaluate(10, seen)
+    assert list(burst.limits(acting=True).items()) == [(VALENCIA, 1500 * starts), (SEVILLA, 20000 * starts)]
+    assert not any(burst.limits(acting=False).values())
+
+
+def test_a_burst_lasts_while_the_cluster_is_at_its_limit_and_keeps_to_its_budget():
+    burst = bursting("  budget_per_hour: 0.05\n", {"valencia": Meter(100, 7.0)})
+    for now_s, seen in ((0, decision(80, "limits")), (10, decision(80, "limits")), (900, decision(20, "limits"))):
+        burst.evaluate(now_s, seen)
+    burst.meter(1800, {VALENCIA: 1500})
+    assert burst.limits(acting=True) == {VALENCIA: 1500, SEVILLA: 500}
+    assert burst.saved["valencia"] == Meter(850, pytest.approx(7.015))
+    burst.evaluate(1000, decision(20))
+    burst.evaluate(1119, decision(20))
+    assert burst.reason
+    burst.evaluate(1120, decision(20))
+    assert not any(burst.limits(acting=True).values())
+
+
+def test_a_policy_names_the_line_of_a_wrong_partner():
+    with pytest.raises(PolicyFileError, match=r"13.*burst.partners\[0\].url.*expected kittiwake://"):
+        policy_of((POLICY % 4 + PARTNERS.replace("kittiwakes://sev", "https://sev")).encode())
+
+
+@pytest.mark.parametrize("hours", [0.6, slow(3.0)])
+def test_partners_absorb_a_flash_crowd(hours):
+    alone, helped = (crowd(0, partners=partners, hours=hours) for partners in (False, True))
+    assert helped.card.missed < alone.card.missed / 2
+    assert helped.peaks[VALENCIA] == 1500, "the cheaper partner is filled, and not beyond its limit"
+    assert helped.metered_hours == pytest.approx(helped.true_hours)
+    assert helped.is_bursting == (hours < 1)
+
+
+async def until(condition):
+    async with asyncio.timeout(20):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+def overloaded_policy(*partners):
+    """Return a policy that no cluster can meet. Each partner is a (URL, maximum subscribers), cheapest first."""
+    listed = [
+        {"name": f"p{place}", "url": url, "max_subscribers": most, "subscriber_hour": 1 + place}
+        for place, (url, most) in enumerate(partners)
+    ]
+    return msgspec.yaml.encode(
+        {
+            "apiVersion": "kittiwake/v1",
+            "kind": "ScalingPolicy",
+            "metadata": {"name": "overloaded"},
+            "evaluate_interval_s": 0.1,
+            "metrics_interval_s": 0.1,
+            "look_back_period_s": 1,
+            "slo": [{"name": "subscribing", "metric": "subscribe_ack_ms", "target": 0.001}],
+            "layers": {"matcher": {"upscale_delay_s": 0, "triggers": [{"type": "memory", "target_per_replica": 0.5}]}},
+            "guards": {"warmup_s": 0},
+            "burst": {"after_s": 0, "partners": listed},
+        }
+    )
+
+
+@conversation
+async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_metered(tmp_path):
+    roles = {"reader": {"receive": "all"}, "operator": {"publish": "all", "receive": "all"}}
+    users = {name: {"role": name, "secrets": [str(stored_secret("secret-" + name))]} for name in roles}
+    for name in ("home", "partner"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "users.yaml").touch(0o600)
+        (tmp_path / name / "users.yaml").write_bytes(msgspec.yaml.encode({"roles": roles, "users": users}))
+    async with contextlib.AsyncExitStack() as stack, contextlib.AsyncExitStack() as partner_runs:
+        home = await stack.enter_async_context(edge_broker(tmp_path / "home", metrics={"interval_ms": 100}))
+        partner = await partner_runs.enter_async_context(edge_broker(tmp_path / "partner"))
+        closed = stack.enter_context(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        policy = policy_of(overloaded_policy((f"kittiwake://127.0.0.1:{closed.getsockname()[1]}", 5), (partner.url, 2)))
+        autoscaling = Autoscaling(home.coordinator, policy, tmp_path, record=False)
+        autoscaling.begin(home._shell)
+
+        def burst():
+            return autoscaling.answer({"action": "explain"})["burst"]
+
+        async def client(user, **options):
+            return await stack.enter_async_context(connect(home.url, user=user, password=f"secret-{user}", **options))
+
+        early = await client("reader")
+        async with asyncio.timeout(20):
+            while not any(home_quotas(home).values()):
+                await early.subscribe("no2 > 40")  # each takes longer than the objective allows
+                await asyncio.sleep(0.02)
+        assert "subscribing is missed" in burst()["reason"]
+        stays = [
+            await client("operator"),
+            await client("reader", burst=False),
+            await client("reader", durable=True, client_id="reader/archive"),
+        ]
+        goes = [await client("reader"), await client("operator", burst=True)]
+        stays.append(await client("reader"))  # the partner is full
+        assert [one.partner for one in (early, *stays, *goes)] == [None] * 5 + [partner.url] * 2
+        alarms = await goes[0].subscribe("no2 > 40")
+        await until(lambda: burst()["partners"]["p1"]["subscribers"] == 2)
+        assert "p1: 2 subscribers now" in text_of(autoscaling.answer({"action": "explain"}))
+        assert {one.labels: one.value for one in autoscaling.series() if "borrowed_subscribers" in one.metric.name} == {
+            ("p0",): 0,
+            ("p1",): 2,
+        }
+
+        await goes[1].close()
+        await until(lambda: burst()["partners"]["p1"]["subscribers"] == 1)
+        await partner_runs.aclose()
+        await until(lambda: goes[0].reconnections and goes[0].connected and not burst()["cost_per_hour"])
+        await goes[0].subscribe("restored == true")
+        await stays[0].publish({"no2": 50})
+        assert (goes[0].partner, (await anext(alarms)).attributes) == (None, {"no2": 50})
+    meter = read_memory(autoscaling._store).borrowed["p1"]
+    assert meter.cost == pytest.approx(2 * meter.subscriber_hours)
+    assert meter.cost > 0
+
+
+def home_quotas(broker):
+    return broker.supervisor.connection_points[0].handler.machine.parts.login.referrals._quotas
