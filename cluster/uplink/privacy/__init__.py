@@ -1,0 +1,9 @@
+"""The owner's privacy rules, which decide what may leave a site. See docs/reference/privacy.md.
+
+settings    the section `privacy` of the configuration
+rules       applies the rules to a reading, and derives the filter for local subscriptions
+names       matches attribute names at every depth of a nested payload
+coarsening  rounds places, numbers and times
+payloads    checks that a raw payload and a topic reveal no more than the attributes
+results     decides which results of conditions may leave
+"""

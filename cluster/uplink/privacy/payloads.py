@@ -1,0 +1,85 @@
+"""Keeps an MQTT message's raw payload and topic from revealing more than the attributes that leave.
+
+The privacy rules see attributes, but subscribers get the payload. A payload therefore leaves byte for byte only if
+every value in it is also an attribute that leaves. Any other payload is written again from those attributes.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from cluster.payloads.text import number_of, short_text
+from cluster.wire.content import Content
+
+MASK = "_"
+"""Replaces a topic level that contains a private value."""
+PART_CHARACTERS = 3
+"""A private text of at least this length is also found inside a longer topic level or client id."""
+
+_ABSENT = object()
+# An object becomes a tuple of pairs, which keeps the duplicate names that a dict would hide.
+_parse = json.JSONDecoder(object_pairs_hook=tuple).decode
+
+
+def checked_content(
+    content: Content, before: Mapping[str, Any], after: Mapping[str, Any], value_name: str
+) -> Content | None:
+    """Return a content that reveals only the attributes `after`, without the properties that are free text.
+
+    Args:
+        before: The attributes that the payload gave.
+        value_name: The attribute of a payload that is a single value.
+
+    Returns:
+        None if the payload gave no attributes, so that no rule has seen it.
+    """
+    payload = content.payload
+    checked = Content(payload=payload, qos=content.qos, retain=content.retain, expires_s=content.expires_s)
+    try:
+        document = _parse(payload.decode())
+    except (ValueError, RecursionError):
+        document = short_text(payload) or _ABSENT
+        if type(document) is str and type(before.get(value_name)) in (int, float):
+            document = number_of(document)
+    is_scalar = document is not _ABSENT and type(document) not in (tuple, list)
+    if not payload or _is_revealed(document, value_name if is_scalar else "", after):
+        return msgspec.structs.replace(checked, is_text=content.is_text, content_type=content.content_type)
+    if not before:
+        return None
+    is_bare = is_scalar and value_name in after and before.get(value_name) == document
+    written = after[value_name] if is_bare else {name: value for name, value in after.items() if name != "topic"}
+    return msgspec.structs.replace(checked, payload=msgspec.json.encode(written))
+
+
+def _is_revealed(document: Any, root: str, attributes: Mapping[str, Any]) -> bool:
+    """Return whether the attributes have each value of a parsed payload, under the value's path."""
+    pending = [(root, document)]
+    for path, node in pending:
+        if type(node) in (tuple, list):
+            prefix = f"{path}." if path else ""
+            pending += ((f"{prefix}{key}", inner) for key, inner in (node if type(node) is tuple else enumerate(node)))
+            if not node and path:
+                return False  # no rule has seen this name
+        elif node is _ABSENT or attributes.get(path, _ABSENT) != node:
+            return False
+    return True
+
+
+def is_payload_copy(value: Any, payload: bytes) -> bool:
+    """Return whether an attribute repeats a whole InfluxDB or Ultralight payload, as `value` does for short ones."""
+    return type(value) is str and ("=" in value or "|" in value) and value == short_text(payload)
+
+
+def masked(text: str, private_values: Iterable[Any]) -> str:
+    """Replace each level of a topic or client id that contains one of the values, ignoring case."""
+    values = (str(value) for value in private_values if type(value) in (str, int, float))
+    parts = {part for value in values for part in value.casefold().split("/") if part}
+
+    def is_private(level: str) -> bool:
+        return level in parts or any(part in level for part in parts if len(part) >= PART_CHARACTERS)
+
+    return "/".join(MASK if is_private(level.casefold()) else level for level in text.split("/")) if parts else text
