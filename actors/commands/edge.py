@@ -16,12 +16,13 @@ from cluster.config import Config, load_config
 
 @click.command(short_help="Run a broker in one process, for a gateway.")
 @click.argument("file", required=False)
+@click.option("--config", "config_path", metavar="FILE", help="The same as FILE.")
 @click.option("--port", type=click.IntRange(0, 65535), metavar="PORT", help="Client port; 0 picks a free port.")
 @click.option("--directory", type=click.Path(file_okay=False), metavar="DIRECTORY", help="Data directory.")
 @click.option("--fresh", is_flag=True, help="Discard the state of an earlier cluster in the data directory.")
-def edge(file: str | None, port: int | None, directory: str | None, fresh: bool) -> None:
+def edge(file: str | None, config_path: str | None, port: int | None, directory: str | None, fresh: bool) -> None:
     """Run a broker in one process, without Ray, until SIGINT (Ctrl-C) or SIGTERM."""
-    path = given_config(file)
+    path = given_config(file or config_path)
     config = placed(Config() if path is None else load_config(path), path, port, directory)
     try:
         run(lambda _: _serve(config, fresh), fast=True)

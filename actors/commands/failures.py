@@ -23,6 +23,7 @@ EXTRA_OF = {
     "apprise": "apprise",
     "confluent_kafka": "kafka",
 }
+_NOT_IN_EDGE = ("cryptography", "ray", "pyarrow", "pyroaring")
 _SHOWN = 100  # characters of a filter shown around an error
 
 
@@ -57,6 +58,8 @@ def friendly(ctx: click.Context) -> Iterator[None]:
         extra = EXTRA_OF.get((error.name or "").partition(".")[0])
         if extra is None:
             raise
+        if ctx.invoked_subcommand == "edge" and extra == "broker" and error.name not in _NOT_IN_EDGE:
+            extra = "edge"
         raise CommandFailure(
             f"`{ctx.invoked_subcommand}` needs the {extra}, and {error.name} is not installed: "
             f"pip install 'kittiwake[{extra}]'"

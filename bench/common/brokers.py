@@ -107,3 +107,40 @@ async def own_broker(directory: str, gather_ms: int, checkout: Path = THIS_CHECK
         rows = await members()
         port, pids = int(rows[0]["mqtt_address"].rpartition(":")[2]), [row["pid"] for row in rows]
         yield RunningBroker(port, pids, sorted({*pids, *process_tree(process.pid)}), batches)
+
+
+@contextlib.asynccontextmanager
+async def command_process(
+    command: str, directory: str, **sections: Any
+) -> AsyncIterator[tuple[subprocess.Popen[bytes], str]]:
+    """Run `kittiwake edge` or `kittiwake up` on free ports, and yield the process and its URL once it is ready.
+
+    Args:
+        directory: The data directory, which also gets the configuration `config.yaml` and the log `stderr`.
+        sections: Top-level keys of the configuration.
+
+    Raises:
+        RuntimeError: The command has exited.
+    """
+    free = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"port": 0}}
+    path, log = Path(directory, "config.yaml"), Path(directory, "stderr")
+    path.write_text(json.dumps({"data_directory": directory, **free, **sections}))
+    words = [sys.executable, "-m", "actors.cli", command, "--config", str(path)]
+    with log.open("ab") as errors, subprocess.Popen(words, stdout=subprocess.PIPE, stderr=errors) as process:
+        try:
+            assert process.stdout is not None
+            if not (line := await asyncio.wait_for(asyncio.to_thread(process.stdout.readline), START_S)):
+                raise RuntimeError(f"kittiwake {command} has ended with status {process.wait()}: {log.read_text()}")
+            yield process, line.decode().strip()
+        finally:
+            process.terminate()
+            await asyncio.to_thread(process.wait)
+
+
+@contextlib.asynccontextmanager
+async def edge_broker(directory: str, gather_ms: int) -> AsyncIterator[RunningBroker]:
+    """Run `kittiwake edge` without an upstream. Raises RuntimeError if it exits."""
+    port = free_ports(1)
+    sections = {"mqtt": {"port": port}, "flow": {"gather_ms": gather_ms}}
+    async with command_process("edge", tempfile.mkdtemp(dir=directory), **sections) as (process, _):
+        yield RunningBroker(port, [process.pid], [process.pid])

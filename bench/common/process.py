@@ -57,6 +57,11 @@ def rss_mb(pid: int) -> float:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE / 1e6
 
 
+def pss_mb(pid: int) -> float:
+    """Return a process's resident memory, with each shared page divided among the processes that map it."""
+    return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) * 1024 / 1e6
+
+
 def started_at(pid: int) -> str | None:
     """Return a process's start time, which detects pid reuse, or None if the process has exited."""
     fields = _stat(pid)

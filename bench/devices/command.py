@@ -2,6 +2,7 @@
 
     uv run python -m bench.devices --clients 10000 --rates 5000 10000 15000 20000   # find the highest rate
     uv run python -m bench.devices --filters 100 --beside mosquitto nats activemq   # content filters
+    uv run python -m bench.devices --edge --rates 5000 10000 20000                  # the single-process broker
     uv run python -m bench.devices --table --baseline ../older-checkout             # the scenarios of `table.py`
 
 One client subscribes to all readings with QoS 0. With `--filters N`, N clients each subscribe to a range of values.
@@ -29,7 +30,7 @@ import tempfile
 from pathlib import Path
 
 from actors.listener.open_files import allow_open_files
-from bench.common.brokers import RunningBroker, command_of, other_broker, own_broker
+from bench.common.brokers import RunningBroker, command_of, edge_broker, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show
 from bench.common.process import rss_mb
@@ -85,7 +86,7 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
     if options.baseline:
         async with own_broker(directory, options.gather_ms, options.baseline) as broker:
             found["baseline"] = await load(broker, KittiwakeClient, options)
-    async with own_broker(directory, options.gather_ms) as broker:
+    async with (edge_broker if options.edge else own_broker)(directory, options.gather_ms) as broker:
         found["kittiwake"] = await load(broker, KittiwakeClient, options)
     for rate, own in found["kittiwake"]["rates"].items():
         other = found["mosquitto"]["rates"].get(rate) if "mosquitto" in found else None
@@ -106,6 +107,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
         "--beside", nargs="*", choices=list(OTHERS), default=["mosquitto"], help="brokers to compare with"
     )
     parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
+    parser.add_argument("--edge", action="store_true", help="measure `kittiwake edge` instead of a cluster")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
     parser.add_argument(
         "--table", nargs="*", choices=SCENARIO_NAMES, help="run these fixed scenarios instead (default: all of them)"
@@ -115,6 +117,8 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     options.rates = sorted(options.rates or [options.clients])
     if min(options.clients, options.seconds, options.rates[0]) <= 0 or min(options.filters, options.warm_up) < 0:
         raise SystemExit("bench.devices: every number must be positive")
+    if options.edge and options.table is not None:
+        raise SystemExit("bench.devices: --table measures a cluster, not an edge")
     if options.baseline and not (options.baseline / "actors").is_dir():
         raise SystemExit(f"bench.devices: {options.baseline} is not a checkout of Kittiwake")
     return options

@@ -23,7 +23,7 @@ from cluster.config.listeners import (
     MqttSettings,
     TlsFiles,
 )
-from cluster.config.loading import OTHER_KINDS, config_from, kept_directory, load_config
+from cluster.config.loading import EDGE_KEYS, OTHER_KINDS, config_from, kept_directory, load_config
 from cluster.config.machines import LaneSettings, LaneTls, RaySettings, StoreSettings
 from cluster.config.sections import (
     DATA_FILE,
@@ -55,6 +55,7 @@ __all__ = [
     "ALL_INTERFACES",
     "CONFIG_BYTES",
     "DATA_FILE",
+    "EDGE_KEYS",
     "LOCAL_OUTPUT",
     "OFFERED_STRATEGIES",
     "OTHER_KINDS",

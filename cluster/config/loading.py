@@ -28,6 +28,9 @@ OTHER_KINDS = {
 }
 """Top-level keys that identify other kinds of YAML file, which users may pass as the configuration by mistake."""
 
+EDGE_KEYS = ("upstream", "outbox", "privacy", "down", "prefix")
+"""Top-level keys of a configuration file that belong to its uplink. `actors/edge/settings.py` reads them."""
+
 
 def config_from(
     document: Any, source: str = "the configuration", lines: Lines | None = None, *, guarded: bool = True
@@ -78,7 +81,10 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     if path is None:
         return Config(output=LOCAL_OUTPUT)
     lines = read_lines(path)
-    config = config_from(lines.value, str(path), lines, guarded=guarded)
+    document = lines.value
+    if isinstance(document, dict):
+        document = {key: value for key, value in document.items() if key not in EDGE_KEYS}
+    config = config_from(document, str(path), lines, guarded=guarded)
     folder = Path(path).absolute().parent.resolve()
 
     def from_folder(file: str | None) -> str | None:

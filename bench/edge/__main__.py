@@ -1,0 +1,9 @@
+import sys
+from importlib import import_module
+
+COMMANDS = ("footprint",)
+
+if __name__ == "__main__":
+    if not sys.argv[1:] or sys.argv[1] not in COMMANDS:
+        sys.exit(f"usage: python -m bench.edge {{{','.join(COMMANDS)}}} [--help]")
+    sys.exit(import_module(f"bench.edge.{sys.argv[1]}").main(sys.argv[2:]))

@@ -1,0 +1,81 @@
+"""Compare the start time and idle memory of `kittiwake edge` and `kittiwake up`.
+
+    uv run python -m bench.edge footprint
+
+Both commands run with their default settings, except for free ports, on a new data directory. One start of the edge
+warms the caches. Each result is the median of the runs, followed by their range.
+
+    ready_s     from starting the command until a subscriber has received a reading
+    memory_mb   the proportional set size (PSS) of all its processes, after --idle seconds; shared pages count once
+    idle_cpu    the share of one core that these processes use during the last second
+
+The exit status is 1 if a goal is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import statistics
+import tempfile
+import time
+
+import msgspec
+
+from bench.common.brokers import command_process
+from bench.common.environment import environment
+from bench.common.printing import show
+from bench.common.process import cpu_s, process_tree, pss_mb, started_at
+from cluster import connect
+from cluster.config import LOCAL_OUTPUT
+
+GOALS = {"ready_s": 5, "memory_mb": 6}
+"""How many times less the edge should need."""
+CPU_S = 1.0
+
+
+async def measure(command: str, idle_s: float) -> dict[str, float]:
+    sections = {"output": msgspec.to_builtins(LOCAL_OUTPUT), "web": {"port": 0}} if command == "up" else {}
+    with tempfile.TemporaryDirectory(prefix="kittiwake-footprint-") as directory:
+        began_s = time.monotonic()
+        async with command_process(command, directory, **sections) as (process, url):
+            async with connect(url) as client:
+                subscription = await client.subscribe("exists n")
+                await client.publish({"n": 1})
+                await anext(subscription)
+                ready_s = time.monotonic() - began_s
+            window_s = min(idle_s, CPU_S)
+            await asyncio.sleep(idle_s - window_s)
+            before = {pid: cpu_s(pid) for pid in filter(started_at, process_tree(process.pid))}
+            await asyncio.sleep(window_s)
+            pids = list(filter(started_at, process_tree(process.pid)))
+            return {
+                "ready_s": ready_s,
+                "memory_mb": sum(map(pss_mb, pids)),
+                "idle_cpu": sum(cpu_s(pid) - before.get(pid, 0) for pid in pids) / window_s if window_s else 0,
+                "processes": len(pids),
+            }
+
+
+def main(arguments: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="bench.edge footprint", description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--runs", type=int, default=3, help="starts of each command")
+    parser.add_argument("--idle", type=float, default=8.0, help="seconds until the memory is measured")
+    parser.add_argument("--alone", action="store_true", help="measure only the edge")
+    parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    options = parser.parse_args(arguments)
+    if options.runs < 1 or options.idle < 0:
+        parser.error("--runs must be positive, and --idle must not be negative")
+    asyncio.run(measure("edge", 0))
+    results: dict[str, object] = {}
+    medians = {}
+    for command in ("edge",) if options.alone else ("edge", "up"):
+        runs = [asyncio.run(measure(command, options.idle)) for _ in range(options.runs)]
+        for name in runs[0]:
+            values = [round(run[name], 3) for run in runs]
+            medians[command, name] = statistics.median(values)
+            results[f"{command} {name}"] = {"median": medians[command, name], "range": [min(values), max(values)]}
+    ratios = {} if options.alone else {name: medians["up", name] / medians["edge", name] for name in GOALS}
+    results |= {f"up / edge {name}": {"ratio": round(one, 1), "goal": GOALS[name]} for name, one in ratios.items()}
+    show(results | {"environment": environment()}, as_json=options.json)
+    return int(any(ratio < GOALS[name] for name, ratio in ratios.items()))
