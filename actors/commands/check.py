@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -20,6 +21,8 @@ from cluster.folding.needs import fit_with_rule
 from cluster.folding.subscription import read_subscription
 from cluster.language import Filter
 from cluster.language.context import Context
+from cluster.language.counterexample import counterexample
+from cluster.language.covering import covers
 from cluster.language.fitting import Fit, Seen, fit_of
 from cluster.readings import FORMATS, Readings, TableOptions, open_readings
 from cluster.readings.source import Publication
@@ -28,6 +31,13 @@ from cluster.timestamps import ORDERS, Order
 
 @click.command(short_help="Check a filter or rule, and try it on a file.")
 @click.argument("filter", metavar="FILTER", callback=expand_area_files)
+@click.option(
+    "--covers",
+    "narrow",
+    metavar="OTHER",
+    callback=expand_area_files,
+    help="Check that FILTER matches every reading that the filter OTHER matches.",
+)
 @click.option("--against", type=click.Path(), metavar="PATH", help="Try FILTER and its rule on a file or folder.")
 @click.option("--format", type=click.Choice(FORMATS), help="The format of PATH. Default: detected from its name.")
 @click.option(
@@ -44,6 +54,7 @@ from cluster.timestamps import ORDERS, Order
 def check(
     ctx: click.Context,
     filter: str,
+    narrow: str | None,
     against: str | None,
     format: str | None,
     time_attribute: str,
@@ -59,11 +70,12 @@ def check(
     A rule runs on the times recorded in PATH. Its results are printed as JSON lines, followed by the number of readings
     that the rule skipped for each reason. Periods that are open at the end of PATH are reported too.
 
-    Exit code 1 if the filter is invalid (a caret marks the position), if lines of PATH cannot be read, or if a limit
-    ends the rule.
+    Exit code 1 if the filter is invalid (a caret marks the position), if lines of PATH cannot be read, if a limit
+    ends the rule, or if FILTER is not shown to cover OTHER.
 
     \b
     kittiwake check 'no2 > 40 and station starts_with "Pza"'
+    kittiwake check 'no2 > 40' --covers 'no2 > 50 and station == 28'
     kittiwake check 'not (no2 <= 40)' --against readings.jsonl
     kittiwake check 'temp is number then when temp > 8 lasting 10m per truck'
     kittiwake check 'exists truck then silent 5m per truck at time' --against trucks.csv
@@ -80,8 +92,11 @@ def check(
         click.echo(f"rule:    {rule.text}")
         if hint := never_true(rule):
             click.echo(f"warning: {hint}", err=True)
+    if narrow is not None and rule is not None:
+        raise CommandFailure("--covers compares filters, and FILTER has a rule")
+    is_covered = narrow is None or _show_covering(parsed, narrow, context)
     if against is None:
-        return
+        ctx.exit(0 if is_covered else 1)
     readings = open_readings(against, format, table)
     show_form(readings)
     counts = count(parsed, readings, sees_all=rule is not None)
@@ -91,7 +106,7 @@ def check(
     for misfit in (fit if rule is None else fit_with_rule(fit, rule, counts.seen)).misfits:
         click.echo(str(misfit), err=True)
     show_troubles(readings.report)
-    has_failed = bool(readings.report.faults or counts.refused)
+    has_failed = bool(readings.report.faults or counts.refused or not is_covered)
     for reason, refused in counts.refused.items():
         click.echo(f"{plural(refused, 'reading')} that a cluster refuses: {reason}", err=True)
     if rule is not None and counts.readings:
@@ -101,6 +116,23 @@ def check(
         times = None if rule.at is not None else recorded_times(accepted, time_attribute, dates)
         has_failed |= not try_rule(parsed, rule, accepted, times, context)
     ctx.exit(1 if has_failed else 0)
+
+
+def _show_covering(wide: Filter, text: str, context: Context) -> bool:
+    """Print and return whether a filter covers another. If not, print a reading that shows it."""
+    try:
+        narrow = filter_in_context(text, context)
+    except FilterError as error:
+        raise CommandFailure(f"--covers: {show_filter_error(text, error)}") from error
+    if covers(wide.normal_form, narrow.normal_form):
+        click.echo("covers:  yes" + (", the filters are equivalent" * covers(narrow.normal_form, wide.normal_form)))
+        return True
+    reading = counterexample(wide.normal_form, narrow.normal_form)
+    if reading is None:
+        click.echo("covers:  not known; string patterns, circles and polygons are compared only in simple cases")
+    else:
+        click.echo(f"covers:  no, only the other filter matches {json.dumps(reading, ensure_ascii=False)}")
+    return False
 
 
 @dataclass(slots=True)

@@ -16,6 +16,7 @@ from cluster.config import Config
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, tree_of_normal
+from cluster.language.counterexample import counterexample
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import conjunctions_naming
 from cluster.language.printer import text_of
@@ -94,6 +95,8 @@ def _subscribes(permission: Permission, text: str, config: Config) -> Verdict:
         return Verdict(False, f"no: {error}")
     tree = tree_of_normal(form)
     answer = f"yes: {'everything' if tree is None else text_of(tree)}"
+    if counterexample(form, wanted.normal_form) is not None:
+        answer += f"\nnote: the role narrows this filter, because receive is {permission.receives}"
     if permission.unrestricted_receive or NAME_ATTRIBUTE not in attributes_of(wanted.tree):
         return Verdict(True, answer)
     conditions = run(lambda _: _conditions(config))

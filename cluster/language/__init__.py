@@ -26,6 +26,7 @@
     combine         simplifies the atoms on one attribute
     holds           evaluates a normal form
     covering        decides whether one filter matches everything that another matches
+    counterexample  finds a reading that one filter matches and another does not
     encoding        serialises a normal form
     denormalise     converts a normal form back to a tree, for display
 

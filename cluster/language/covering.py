@@ -9,7 +9,7 @@ Source: CUPUS, OpenIoT deliverable D4.5.1, section 4.4.1.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import product
 from typing import Final
 
@@ -43,21 +43,26 @@ _MARGIN_METRES: Final = 1.0
 
 def covers(wide: NormalForm, narrow: NormalForm) -> bool:
     """Return True if `wide` matches every reading that `narrow` matches, and False if not or if that is not known."""
+    return next(remainders(wide, narrow), None) is None
+
+
+def remainders(wide: NormalForm, narrow: NormalForm) -> Iterator[Draft]:
+    """Yield parts of `narrow` that are not shown to be inside `wide`. Yields nothing if `wide` covers `narrow`."""
     steps = STEPS_MAX
     pending = [(by_attribute(conjunction), wide) for conjunction in narrow]
     while pending:
         rest, candidates = pending.pop()
-        steps -= len(candidates)
+        steps -= 1 + len(candidates)
         if steps < 0:
-            return False
+            yield rest
+            return
         if any(implies_all(rest, one) for one in candidates):
             continue
-        overlapping = [one for one in candidates if intersection(rest, one) is not None]
-        if len(overlapping) < 2:
-            return False
-        others = tuple(overlapping[1:])
-        pending.extend((piece, others) for piece in _difference(rest, overlapping[0]))
-    return True
+        overlapping = tuple(one for one in candidates if intersection(rest, one) is not None)
+        if overlapping:
+            pending.extend((piece, overlapping[1:]) for piece in _difference(rest, overlapping[0]))
+        else:
+            yield rest
 
 
 def roots(conjunctions: Iterable[Conjunction]) -> list[Conjunction]:

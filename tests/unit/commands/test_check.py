@@ -51,3 +51,21 @@ def test_a_table_is_read_as_it_is_told(tmp_path: Path) -> None:
     result = check("n > 5", path, "--decimal", ",")
     assert result.stdout.splitlines()[-1] == "matches: 1 of 2 readings (50 %)"
     assert result.stderr == "read as: semicolons, decimal commas\n"
+
+
+@pytest.mark.parametrize(
+    ("wide", "narrow", "answer"),
+    [
+        ("no2 > 40", "no2 > 50 and station == 28", "yes"),
+        ("not (no2 <= 40)", "no2 > 40", "yes, the filters are equivalent"),
+        ("no2 > 40", "no2 >= 40", 'no, only the other filter matches {"no2": 40}'),
+        ("no2 > 40", "station == 28", 'no, only the other filter matches {"station": 28, "no2": 40}'),
+        ('topic starts_with "a/b"', 'topic starts_with "a/"', 'no, only the other filter matches {"topic": "a/"}'),
+        ("near(lat, lon, 40, -3, 500)", "near(lat, lon, 40, -3, 600)", "no, only"),
+        ('name like "a%b%"', 'name like "a%b%c"', "not known"),
+    ],
+)
+def test_covering_is_answered_with_a_counterexample(wide: str, narrow: str, answer: str) -> None:
+    result = CliRunner().invoke(main, ["check", wide, "--covers", narrow], catch_exceptions=False)
+    assert result.stdout.splitlines()[-1].startswith(f"covers:  {answer}")
+    assert result.exit_code == (not answer.startswith("yes"))

@@ -192,13 +192,15 @@ def test_what_a_user_may_do_is_explained(path: Path) -> None:
         'roles: {station: {set: {station: "{user}"}, publish: kind == "air", receive: district == 3}}\n'
         "users: {roof: {role: station, certificate: roof.example}}\n",
     )
+    narrowed = "yes: district == 3 and no2 > 40\nnote: the role narrows this filter, because receive is district == 3\n"
     cases = [
+        (("--filter", "district == 3 and no2 > 40"), 0, "yes: district == 3 and no2 > 40\n"),
         (("--publish", '{"kind": "noise"}'), 1, 'no: publish is kind == "air"\n'),
         (("--publish", '{"kind": "air"}'), 0, 'yes, as {"kind": "air", "station": "roof"}\n'),
         (("--receive", '{"district": 3}'), 0, "yes\n"),
         (("--receive", '{"district": 4}'), 1, "no: receive is district == 3\n"),
-        (("--filter", "no2 > 40"), 0, "yes: district == 3 and no2 > 40\n"),
-        (("--filter", "no2 > 40 then at_most 1 within 1m"), 0, "yes: district == 3 and no2 > 40\n"),
+        (("--filter", "no2 > 40"), 0, narrowed),
+        (("--filter", "no2 > 40 then at_most 1 within 1m"), 0, narrowed),
         (("--filter", "district == 4"), 1, "no: never true: this user receives only district == 3\n"),
         (
             (),
