@@ -6,6 +6,8 @@ The public API:
     publisher        Client's publishing methods
     subscriber       Client's subscribing methods
     definer          Client's methods for defined conditions
+    discovery        the list of announced sources
+    selecting        subscriptions that keep only some sources awake
     streams          the iterators over notifications
     blocking         connect_sync and its client, for programs without an event loop
 
@@ -45,6 +47,7 @@ from cluster.client.client import Client, connect
 from cluster.client.core.attributes import Limits, Value
 from cluster.client.core.notification import Notification
 from cluster.client.credentials import Password
+from cluster.client.discovery import Sources
 from cluster.client.publisher import Acknowledge
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath
@@ -68,6 +71,7 @@ __all__ = [
     "Origin",
     "Password",
     "Policy",
+    "Sources",
     "Stream",
     "Subscription",
     "SubscriptionGroup",

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
 
     from cluster.folding.keywords import AnyRuleKeywords
+    from cluster.interest.cards import SourceCard
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
@@ -272,6 +273,10 @@ class BlockingClient:
         opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, **rule))
         return BlockingSubscription(self._thread, opened)
 
+    def sources(self, filter: FilterLike = "true") -> list[SourceCard]:
+        """Return the announced sources that can match a filter; see `Client.sources`."""
+        return self._thread.run(self._client.sources(filter).list())
+
     @property
     def context(self) -> Mapping[str, Value]:
         """The current values of the `$name` variables that this client's filters can use."""
@@ -471,6 +476,11 @@ class BlockingSubscription(BlockingStream[Subscription]):
     def policy(self) -> Policy:
         """The slow-consumer policy of this stream."""
         return self._stream.policy
+
+    @property
+    def selected(self) -> list[SourceCard]:
+        """The sources that a subscription with `sources=` currently keeps awake."""
+        return self._stream.selected
 
     def caught_up(self) -> list[Notification]:
         """Wait for the retained publications of `initial="valid"` and return them; see `Subscription.caught_up`."""

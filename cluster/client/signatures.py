@@ -94,6 +94,19 @@ class SubscribeMethod(Protocol[Result_co]):
         initial: Initial = "none",
         **rule: Unpack[keywords.OnlyKeywords],
     ) -> Result_co: ...
+    @overload
+    def __call__(
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        sources: int,
+        prefer: str | None = None,
+        rotate: Duration = 600,
+        identify: str | None = None,
+        **rule: Unpack[keywords.AnyRuleKeywords],
+    ) -> Result_co: ...
 
 
 def with_rule_keywords(method: Callable[..., Result_co]) -> SubscribeMethod[Result_co]:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from cluster.client.core.attributes import Value
+    from cluster.interest.cards import SourceCard
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
 
@@ -326,6 +327,11 @@ class Subscription(_Subscribed):
     def filter(self) -> str:
         """The text of the filter that the broker last confirmed."""
         return self._filters[0]
+
+    @property
+    def selected(self) -> list[SourceCard]:
+        """The sources that a subscription with `sources=` currently keeps awake. Empty for other subscriptions."""
+        return []
 
     async def update(self, filter: FilterLike) -> None:
         """Atomically replace the filter, without losing or duplicating any publication.

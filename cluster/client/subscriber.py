@@ -14,6 +14,7 @@ from cluster.client.channel import Channel, copy_error
 from cluster.client.core.attributes import Value
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.requests import Request
+from cluster.client.discovery import Sources, form_in_context
 from cluster.client.filters import filter_text, has_names, has_rule, has_shared_rule, without_start
 from cluster.client.notices import Notices
 from cluster.client.signatures import with_rule_keywords
@@ -80,6 +81,14 @@ class SubscribingClient:
         In a durable session, the rule's state survives disconnects and crashes. In other sessions, a lost connection
         resets the rule's state, and a notification whose `what` is "restarted" follows.
 
+        With `sources=3`, only three announced sources stay awake for this subscription, and only their readings are
+        delivered (docs/reference/discovery.md). These keywords refine the selection:
+
+            per=       select that many in each group, such as "cell(lat, lon, 1000)"; a rule uses the same groups
+            prefer=    which sources come first, such as "battery desc"
+            rotate=    how often to choose again; 10 minutes by default
+            identify=  the fixed attribute that distinguishes the sources; found automatically by default
+
         Args:
             filter: The filter as text, in JSON form, or as an `F` expression. The default matches every reading. In
                 text, `$name` refers to a value set by `set_context`.
@@ -100,10 +109,31 @@ class SubscribingClient:
             RefusedError: The broker refused the subscription, for example at a limit.
             ConnectionLostError: The client has ended.
         """
+        if "sources" in rule:
+            from cluster.client.selecting import SelectingSubscription  # loads the parser
+
+            selecting = SelectingSubscription(self._channel, self._streams, policy, filter, rule)
+            await self._open(selecting, [await selecting.first_text()], policy, initial)
+            selecting.start()
+            return selecting
         text = filter_text(filter, rule)
         subscription = Subscription(self._channel, self._streams, policy)
         await self._open(subscription, [text], policy, initial)
         return subscription
+
+    def sources(self, filter: FilterLike = "true") -> Sources:
+        """Search the announced sources: `await client.sources("exists no2").list()`, or iterate to follow changes.
+
+        A user sees only the sources from which the user may receive everything.
+
+        Args:
+            filter: A source is listed if the filter can be true for its announced attributes and its details. `$names`
+                have their current values.
+
+        Raises:
+            FilterError: The filter is invalid.
+        """
+        return Sources(self._channel, form_in_context(filter, self._protocol.requests.context))
 
     @property
     def context(self) -> Mapping[str, Value]:

@@ -152,6 +152,10 @@ class ClientRequests:
                 parts.condition_requests.define(connection, session, frame)
             case frames.CheckFit():
                 connection.allowance -= parts.filter_checker.check(session, frame)
+            case frames.ListSources():
+                reply, cost = parts.source_directory.answer(frame, session.permission.receive_form)
+                connection.allowance -= cost
+                self._out.write(session, reply)
             case frames.EmitState():
                 connection.allowance -= parts.folds.emit_state(session, frame)
             case frames.SetWill() | frames.PublishAgain():

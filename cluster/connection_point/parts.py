@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections import deque
 from collections.abc import Callable
 
@@ -50,6 +51,7 @@ from cluster.connection_point.subscribing.receive_permissions import ReceivePerm
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.connection_point.valid.initial_delivery import InitialDelivery
 from cluster.connection_point.valid.validity import Validity
+from cluster.interest.directory import SourceDirectory
 from cluster.messages import Definition
 from cluster.users.gate import Gate
 from cluster.wire.sequences import Watermarks
@@ -80,6 +82,9 @@ class Parts:
         watermarks = self.watermarks = Watermarks(TRACKED_PUBLISHERS)
         recent = self.recent = Recent()
         client_names = self.client_names = ClientNames(config.output.path is not None)
+        self.source_directory = SourceDirectory(
+            f"{slot}.{incarnation}.{hashlib.sha256(b'sources' + key).hexdigest()[:8]}"
+        )
         drop_reports = DropReports(clock, table, out, counters)
         self.public_conditions: dict[str, Definition] = {}
         """The definitions of the public conditions, by name.

@@ -31,6 +31,7 @@ try:
         Origin,
         Password,
         Policy,
+        Sources,
         Stream,
         Subscription,
         SubscriptionGroup,
@@ -52,6 +53,8 @@ try:
         RefusedError,
         RejectedError,
     )
+    from cluster.interest.cards import SourceCard
+    from cluster.interest.directory import SourceChange
     from cluster.language.builder import Expression, F
     from cluster.language.explain import Explanation
     from cluster.language.filter import Filter, FilterLike, parse
@@ -101,6 +104,9 @@ __all__ = [
     "PolicyError",
     "RefusedError",
     "RejectedError",
+    "SourceCard",
+    "SourceChange",
+    "Sources",
     "Stream",
     "Subscription",
     "SubscriptionGroup",

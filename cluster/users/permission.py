@@ -85,6 +85,11 @@ class Permission:
         self.unrestricted_receive = self._receive == EVERYWHERE
         self.unrestricted_publish = publish == EVERYWHERE and not values
 
+    @property
+    def receive_form(self) -> NormalForm:
+        """The user's receive filter as an OR of ANDs. It is empty if the user receives nothing."""
+        return self._receive
+
     def filter_limits(self, limits: FilterLimits) -> FilterLimits:
         if self.limits.conjunctions is not None and self.limits.conjunctions < limits.conjunctions:
             return msgspec.structs.replace(limits, conjunctions=self.limits.conjunctions)

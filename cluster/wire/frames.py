@@ -28,6 +28,8 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
                                      <-   Done | Refused
     Define                           ->                             define, remove or list conditions
                                      <-   Defined | Refused
+    ListSources                      ->                             list the announced sources, or their changes
+                                     <-   SourcesListed | Refused
     RenewToken                       ->                             extend the login
                                      <-   TokenRenewed
     Goodbye                          ->                             close cleanly
@@ -339,6 +341,19 @@ class CheckFit(Frame, frozen=True, array_like=True, tag=12, gc=False):
     """The id that the client chose for this request. The reply repeats the id."""
     number: int
     """The number of the open subscription to check."""
+
+
+class ListSources(Frame, frozen=True, array_like=True, tag=28, gc=False):
+    """Ask for the announced sources, or for their changes since an earlier reply. Requires `Welcome.interest`."""
+
+    request: int
+    """The id that the client chose for this request. The reply repeats the id."""
+    filter: str
+    """A filter on the announced attributes and the details, of at most 2,048 characters and 32 conjunctions."""
+    view: str = ""
+    """The `view` of the previous reply for the same filter, or "" to list all sources."""
+    versions: tuple[int, int] = (0, 0)
+    """The `versions` of the previous reply."""
 
 
 class Define(Frame, frozen=True, array_like=True, tag=20, gc=False):
@@ -729,6 +744,40 @@ class Defined(Frame, frozen=True, array_like=True, tag=85, gc=False):
     """The number of rules that had state for a retired device."""
 
 
+class ListedSource(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An announced source in a SourcesListed frame."""
+
+    id: int
+    """Identifies the source among the replies with the same `view`."""
+    publisher: str
+    """The client id of the source."""
+    number: int
+    """The source's number within its client."""
+    form: bytes
+    """The announcement as an OR of ANDs, encoded as in `cluster/language/encoding.py`."""
+    details: bytes
+    """What the source reports about itself, as a MessagePack map, or empty."""
+
+
+class SourcesListed(Frame, frozen=True, array_like=True, tag=94, gc=False):
+    """The reply to ListSources. It contains only sources from which the user may receive everything."""
+
+    request: int
+    """The id of the request that this frame answers."""
+    view: str
+    """Identifies the connection point's process and the user's permission."""
+    versions: tuple[int, int]
+    """The position in the list of changes up to which the client knows the sources, and their removals."""
+    restarted: bool
+    """Whether the listing starts again, so that the client must discard the sources of earlier replies."""
+    more: bool
+    """Whether the listing is incomplete, so that the client should ask again at once."""
+    sources: list[ListedSource]
+    """The new and changed sources."""
+    gone: list[int]
+    """The ids of sources that were removed, or that no longer match. The client ignores unknown ids."""
+
+
 class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):
     """The reply to CheckFit: whether the subscription can match publications like the recent ones."""
 
@@ -815,6 +864,7 @@ ClientFrame = (
     | PublishAgain
     | EndTurn
     | CheckFit
+    | ListSources
     | Define
     | EmitState
     | SetContext
@@ -835,6 +885,7 @@ ServerFrame = (
     | Held
     | KeptIdentifiers
     | FitChecked
+    | SourcesListed
     | Defined
     | TokenRenewed
 )

@@ -63,6 +63,7 @@ from cluster.wire.frames import (
     RenewToken,
     ServerFrame,
     Skipped,
+    SourcesListed,
     TokenRenewed,
     Welcome,
 )
@@ -316,7 +317,7 @@ class ClientProtocol:
         elif isinstance(frame, Ping):
             if self.state == "open":
                 self._output.append(_PONG)
-        elif isinstance(frame, Done | Refused | FitChecked | Defined):
+        elif isinstance(frame, Done | Refused | FitChecked | Defined | SourcesListed):
             request = self.requests.answer(frame)
             if not self.requests.knows(request.number):
                 self.delivery.forget(request.number)

@@ -35,9 +35,11 @@ from cluster.wire.frames import (
     Done,
     EmitState,
     FitChecked,
+    ListSources,
     Refused,
     SetAside,
     SetContext,
+    SourcesListed,
     Subscribe,
     Unpublish,
     Unsubscribe,
@@ -63,6 +65,7 @@ Kind = Literal[
     "context",
     "restore context",
     "define",
+    "list sources",
 ]
 
 
@@ -76,13 +79,14 @@ class Request:
         repeated: Whether the request has been sent before.
         fit: The reply to a CheckFit request.
         conditions: The reply to a Define request.
+        sources: The reply to a ListSources request.
         retired: The number of rules in which a Define request has retired a device.
     """
 
     __slots__ = (
         *("error", "filter", "fit", "id", "instance", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
         "repeated",
-        *("conditions", "define", "retired", "sequence", "settled", "values"),
+        *("conditions", "frame", "retired", "sequence", "settled", "sources", "values"),
     )
 
     def __init__(
@@ -105,7 +109,8 @@ class Request:
         self.key = ""
         self.values: dict[str, ContextValue | None] = {}
         self.numbers = self.kept = b""
-        self.define: Define | None = None
+        self.frame: Define | ListSources | None = None
+        self.sources: SourcesListed | None = None
         self.conditions: list[DefinedCondition] = []
         self.retired = 0
         self.fit: FitChecked | None = None
@@ -228,8 +233,14 @@ class Requests:
 
     def define(self, frame: Define) -> Request:
         """Request that a condition (a named rule run by the cluster) be defined or removed, or that all be listed."""
-        request = Request(self._next_id, "define", NO_NUMBER, "", "", None)
-        request.define = replace(frame, request=request.id)
+        return self._request_with("define", frame)
+
+    def list_sources(self, frame: ListSources) -> Request:
+        return self._request_with("list sources", frame)
+
+    def _request_with(self, kind: Kind, frame: Define | ListSources) -> Request:
+        request = Request(self._next_id, kind, NO_NUMBER, "", "", None)
+        request.frame = replace(frame, request=request.id)
         self._next_id += 1
         self._pending[request.id] = request
         if self._connected and not self._waiting:
@@ -307,7 +318,7 @@ class Requests:
         self._restoring.clear()
         self._to_restore.clear()
 
-    def answer(self, frame: Done | Refused | FitChecked | Defined) -> Request:
+    def answer(self, frame: Done | Refused | FitChecked | Defined | SourcesListed) -> Request:
         """Apply the broker's reply, and return the request that it completes.
 
         Raises:
@@ -324,9 +335,11 @@ class Requests:
             if isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request
-        if request.kind in ("check fit", "define"):
+        if request.kind in ("check fit", "define", "list sources"):
             if isinstance(frame, FitChecked):
                 request.fit = frame
+            elif isinstance(frame, SourcesListed):
+                request.sources = frame
             elif isinstance(frame, Defined):
                 request.conditions, request.retired = frame.conditions, frame.retired
             elif isinstance(frame, Refused):
@@ -409,8 +422,8 @@ class Requests:
             self._output.append(encode_frame(Unsubscribe(request.id, request.number)))
         elif request.kind == "unpublish":
             self._output.append(encode_frame(Unpublish(request.id, request.instance, request.sequence, request.key)))
-        elif request.define is not None:
-            self._output.append(encode_frame(request.define))
+        elif request.frame is not None:
+            self._output.append(encode_frame(request.frame))
         elif request.kind == "check fit":
             self._output.append(encode_frame(CheckFit(request.id, request.number)))
         elif request.kind == "emit state":
