@@ -5,4 +5,14 @@
     reading       a reading on its way, and the interface of the privacy rules
     settings      the settings of the connections and of the outbox
     ends          the interfaces of the broker that is read and the broker that is written
+    client        what the two ends share if they speak Kittiwake's protocol
+    source        the durable subscriber
+    destination   the announcing publisher
+    forms         converts a reading between its received, stored and sent forms
+    dating        corrects the times of a gateway whose clock is wrong
+    store         what the outbox keeps on disk, and the interface of the disk
+    outbox        the waiting and the numbered readings, and their limits
+    machine       the uplink itself, which connects all of these
+    status        the state of an uplink, for people and programs
+    metrics       the same for Prometheus
 """

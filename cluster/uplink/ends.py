@@ -18,7 +18,7 @@ EVERYTHING: NormalForm = ((),)
 
 
 class Arrival(msgspec.Struct, array_like=True, gc=False):
-    """A reading as the source has delivered it, which is also how the outbox stores it."""
+    """A reading as the source has delivered it."""
 
     publication: bytes
     """The encoded attributes, including those of the content (`cluster/wire/content.py`)."""
@@ -41,6 +41,8 @@ class End(ABC):
         """Why the shell must close the connection, or None. With "", nothing has failed, and it reconnects at once."""
         self.redirect = ""
         """The host:port for the next connection, or "" for the configured ones. The shell resets it."""
+        self.trouble = "no attempt was made yet"
+        """Why the last connection ended or could not be opened. The shell sets it."""
         self.problem = ""
         """What the broker refuses on an open connection, for the status."""
         self.clock_offset_us: int | None = None
@@ -79,6 +81,10 @@ class Source(End):
         """A (session, position) that is stored with `arrivals` and restored after a restart, to detect duplicates."""
         self.lost = 0
         """The number of readings that the broker has reported as dropped. The uplink counts and resets it."""
+        self.sessions_lost = 0
+        """How often the broker had deleted the session, with an unknown number of readings. It is reset likewise."""
+        self.keeps_all = False
+        """Whether everything is wanted while the destination is unreachable, instead of what it last wanted."""
         self.is_subscribed = False
         """Whether the broker has confirmed that it keeps readings for this client."""
 

@@ -10,8 +10,8 @@ from cluster.language.normal import NormalForm
 from cluster.wire.content import Content
 
 
-class Reading(msgspec.Struct, gc=False):
-    """A publication with everything that travels beside its attributes."""
+class Reading(msgspec.Struct, array_like=True, gc=False):
+    """A publication with everything that travels beside its attributes. The outbox stores the fields by position."""
 
     attributes: dict[str, Any]
     """The attributes that filters see. An MQTT message's topic is the attribute `topic`."""

@@ -1,0 +1,181 @@
+"""Runs an uplink: its two connections on the event loop, and its turns in a thread, because they wait for the disk.
+
+What arrives during a turn is handled together in the next one, so a slow disk makes the batches larger.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from actors.uplink.connection import Dialer, EndConnection, log, uptime_us
+from actors.uplink.outbox_file import OutboxFile
+from cluster.uplink.dating import Now
+from cluster.uplink.ends import Destination, Source
+from cluster.uplink.forms import Route
+from cluster.uplink.machine import Uplink
+from cluster.uplink.reading import PrivacyRules, Reading
+from cluster.uplink.settings import OutboxSettings
+from cluster.uplink.status import UplinkStatus
+from cluster.uplink.store import DiskError
+
+TICK_S = 0.25
+LOSS_LOG_S = 60.0
+"""The minimum time between two log lines about dropped or refused readings."""
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+T = TypeVar("T")
+
+
+def _now() -> Now:
+    return Now(uptime_us(), time.time_ns() // 1000)
+
+
+def _boot_id() -> str:
+    """Return the kernel's id of this boot. Without one, every process counts as a new boot."""
+    try:
+        return BOOT_ID.read_text(encoding="ascii").strip()
+    except OSError:
+        return secrets.token_hex(8)
+
+
+class RunningUplink:
+    """An uplink that `running_uplink` has started."""
+
+    def __init__(self, machine: Uplink, source: Dialer, destination: Dialer, thread: ThreadPoolExecutor) -> None:
+        self._machine, self._thread = machine, thread
+        self._posted: list[Callable[[], None]] = []
+        self._wake = asyncio.Event()
+        self._subscribed = asyncio.Event()
+        self._status = machine.status()
+        self._loss_logged_s: float | None = None
+        self.connections = [
+            EndConnection(end, dialer, self._post, machine.disconnected)
+            for end, dialer in ((machine.source, source), (machine.destination, destination))
+        ]
+
+    def status(self) -> UplinkStatus:
+        """Return the status after the last turn."""
+        return self._status
+
+    async def subscribed(self) -> None:
+        """Wait until the source has answered the subscriptions, so that it keeps readings for the uplink."""
+        await self._subscribed.wait()
+
+    def set_privacy(self, privacy: PrivacyRules | None) -> None:
+        """Replace the privacy rules from the next turn on. With None, nothing leaves."""
+        self._post(partial(self._machine.set_privacy, privacy))
+
+    async def sent(self) -> list[Reading]:
+        """Return the last readings that this process has sent, as they left."""
+        return await self._ask(lambda: list(self._machine.recent))
+
+    async def refused(self) -> list[tuple[Reading, str]]:
+        """Return the raw readings that the destination has refused, with its reasons. Raises DiskError."""
+        return await self._ask(self._machine.refused)
+
+    async def retry_refused(self) -> int:
+        """Queue the refused readings again, and return their number. Raises DiskError."""
+        return await self._ask(self._machine.retry_refused)
+
+    def _post(self, function: Callable[[], None]) -> None:
+        self._posted.append(function)
+        self._wake.set()
+
+    async def _ask(self, function: Callable[[], T]) -> T:
+        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        def call() -> None:
+            if not answer.cancelled():
+                try:
+                    answer.set_result(function())
+                except DiskError as error:
+                    answer.set_exception(error)
+
+        self._post(call)
+        return await answer
+
+    async def run(self) -> None:
+        """Take turns until cancelled."""
+        loop, machine = asyncio.get_running_loop(), self._machine
+        while True:
+            self._wake.clear()
+            posted, self._posted = self._posted, []
+            for function in posted:
+                function()
+            for connection in self.connections:
+                connection.tick()
+            has_more = await loop.run_in_executor(self._thread, lambda: machine.turn(_now()))
+            for connection in self.connections:
+                connection.flush()
+            self._report(machine.status())
+            if not has_more:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(TICK_S):
+                        await self._wake.wait()
+
+    def _report(self, status: UplinkStatus) -> None:
+        former, self._status = self._status, status
+        if self._machine.source.is_subscribed:
+            self._subscribed.set()
+        for problem in status.problems:
+            if problem not in former.problems and status.source_connected:
+                log.warning("%s", problem)
+        is_new_loss = (status.dropped, status.refused, status.last_loss) != (
+            former.dropped,
+            former.refused,
+            former.last_loss,
+        )
+        if is_new_loss and (self._loss_logged_s is None or time.monotonic() - self._loss_logged_s > LOSS_LOG_S):
+            self._loss_logged_s = time.monotonic()
+            log.warning("%s", status.last_loss)
+
+
+@contextlib.asynccontextmanager
+async def running_uplink(
+    path: Path,
+    settings: OutboxSettings,
+    route: Route,
+    *,
+    source: Source,
+    source_dialer: Dialer,
+    destination: Destination,
+    destination_dialer: Dialer,
+    privacy: PrivacyRules | None,
+) -> AsyncIterator[RunningUplink]:
+    """Run an uplink with the outbox at `path` while the context lasts. Ending it at any moment loses nothing.
+
+    An internal error of the uplink cancels the body of the context, and is raised from it.
+
+    Raises:
+        StoreError: The outbox is damaged, read-only, or used by another process.
+    """
+    with contextlib.closing(await asyncio.to_thread(OutboxFile, path)) as store, ThreadPoolExecutor(1) as thread:
+        machine = Uplink(
+            store,
+            settings,
+            route,
+            source,
+            destination,
+            privacy,
+            instance=secrets.randbits(63),
+            boot_id=_boot_id(),
+            now=_now(),
+        )
+        uplink = RunningUplink(machine, source_dialer, destination_dialer, thread)
+        try:
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(one.run()) for one in uplink.connections]
+                tasks.append(group.create_task(uplink.run()))
+                yield uplink
+                for task in tasks:
+                    task.cancel()
+        except BaseExceptionGroup as errors:
+            raise errors.exceptions[0] from errors.exceptions[0].__cause__

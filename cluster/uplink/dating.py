@@ -1,0 +1,152 @@
+"""Dates the readings of a gateway whose clock may be wrong.
+
+A Raspberry Pi has no clock while it is off: it starts in 1970 or at its last shutdown, and jumps when it reaches a time
+server. So a reading is stored with the number of the machine's boot and the uptime, which never jumps. The offset from
+uptime to Unix time is learnt from upstream, for each boot, and added only when the reading is sent.
+
+A boot that ended without contact lies between the end of the previous boot and the start of the next. Its readings
+keep the machine's own time if that is possible, and carry the largest error that this could have.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+STEP_US = 1_000_000
+"""Clocks that differ by less than this count as equal."""
+PLAUSIBLE_US = 1_700_000_000_000_000
+"""A clock before this time, in 2023, has never been set."""
+UNKNOWN_ERROR_S = 365 * 86_400
+"""The error that is stated if nothing limits how early a reading was measured."""
+
+
+class Now(NamedTuple):
+    """The machine's clocks at one moment."""
+
+    uptime_us: int
+    """The time since the machine started, including suspension."""
+    wall_us: int
+    """The machine's own idea of the Unix time."""
+
+
+class Boot(msgspec.Struct, array_like=True):
+    """One run of the machine."""
+
+    id: str
+    own_offset_us: int
+    """The machine's own Unix time minus the uptime, when it was last seen."""
+    uptime_us: int
+    """The last uptime seen."""
+    offset_us: int | None = None
+    """The true Unix time minus the uptime, or None if it is not known yet."""
+    error_s: int = 0
+
+
+class Times(msgspec.Struct, array_like=True):
+    """The stored state of a Dating."""
+
+    boots: dict[int, Boot] = {}
+    """The boots by number, in order. The last is the current one."""
+    running_us: int = 0
+    """The total time for which the machine has been seen running, which measures ages without trusting any clock."""
+    former: tuple[int, int] | None = None
+    """The boot number and own offset from before the last boot or jump of the clock."""
+    since_us: int = 0
+    """The uptime from which the current own offset applies."""
+    contact_us: int = 0
+    """The running time at which the destination was last connected."""
+
+
+class Dating:
+    """Converts the machine's own times to uptimes, and uptimes to true times."""
+
+    def __init__(self, times: Times, boot_id: str, now: Now) -> None:
+        self.times = times
+        self.is_changed = True
+        """Whether something other than the passing of time needs to be saved. The caller resets it."""
+        self.number = max(times.boots, default=0)
+        last = times.boots.get(self.number)
+        if last is None or last.id != boot_id or last.uptime_us > now.uptime_us:
+            times.former = None if last is None else (self.number, last.own_offset_us)
+            times.since_us = 0
+            self.number += 1
+            times.boots[self.number] = Boot(boot_id, now.wall_us - now.uptime_us, now.uptime_us)
+        self._boot = times.boots[self.number]
+        self.observe(now)
+
+    @property
+    def now_us(self) -> int:
+        """The best estimate of the Unix time."""
+        return self.date(self.number, self._boot.uptime_us)[0]
+
+    @property
+    def own_error_us(self) -> int | None:
+        """How far the machine's clock is ahead, or None if it has not been compared since the machine started."""
+        return None if self._boot.offset_us is None else self._boot.own_offset_us - self._boot.offset_us
+
+    def observe(self, now: Now) -> None:
+        """Advance the time, and notice a jump of the machine's clock."""
+        boot, times = self._boot, self.times
+        if abs(now.wall_us - now.uptime_us - boot.own_offset_us) > STEP_US:
+            times.former, times.since_us = (self.number, boot.own_offset_us), boot.uptime_us
+            boot.own_offset_us = now.wall_us - now.uptime_us
+            self.is_changed = True
+        times.running_us += now.uptime_us - boot.uptime_us
+        boot.uptime_us = now.uptime_us
+
+    def locate(self, wall_us: int) -> tuple[int, int]:
+        """Return the boot number and uptime at which the machine's clock recently showed `wall_us`."""
+        uptime_us, former = wall_us - self._boot.own_offset_us, self.times.former
+        if former is None or self.times.since_us - STEP_US <= uptime_us <= self._boot.uptime_us + 2 * STEP_US:
+            return self.number, uptime_us
+        number, uptime_us = former[0], wall_us - former[1]
+        if number != self.number and uptime_us > self.times.boots[number].uptime_us:
+            self.times.boots[number].uptime_us = uptime_us
+        return number, uptime_us
+
+    def date(self, number: int, uptime_us: int) -> tuple[int, int]:
+        """Return the Unix time of a moment, and by how many seconds it may be wrong."""
+        boot = self.times.boots.get(number)
+        if boot is None:
+            return self.now_us, UNKNOWN_ERROR_S
+        return uptime_us + (boot.own_offset_us if boot.offset_us is None else boot.offset_us), boot.error_s
+
+    def learn(self, offset_us: int | None, error_us: int) -> None:
+        """Set the current boot's offset from a broker's clock. With None, the machine's own clock counts."""
+        boot = self._boot
+        if offset_us is None or abs(offset_us - boot.own_offset_us) <= error_us + STEP_US:
+            offset_us, error_us = boot.own_offset_us, -STEP_US
+        if boot.offset_us is None or abs(offset_us - boot.offset_us) > error_us + STEP_US:
+            boot.offset_us = offset_us
+            self.is_changed = True
+            self._place_unknown(offset_us)
+
+    def discard_before(self, number: int) -> None:
+        """Delete the boots that no reading needs, given the earliest boot of any reading."""
+        for old in [one for one in self.times.boots if one < min(number, self.number - 1) - 1]:
+            del self.times.boots[old]
+
+    def _place_unknown(self, start_us: int) -> None:
+        """Date the boots without contact that precede the current one, which started at `start_us`."""
+        unknown: list[Boot] = []
+        earliest = None
+        for boot in list(self.times.boots.values())[-2::-1]:
+            if boot.offset_us is not None:
+                earliest = boot.offset_us + boot.uptime_us
+                break
+            unknown.insert(0, boot)
+        latest = start_us - sum(boot.uptime_us for boot in unknown)
+        floor = None if earliest is None else min(earliest, latest)
+        for boot in unknown:
+            offset = boot.own_offset_us
+            if not (PLAUSIBLE_US if floor is None else floor) <= offset <= latest:
+                offset = latest if floor is None else (floor + latest) // 2
+            boot.offset_us = offset
+            if earliest is None:
+                boot.error_s = UNKNOWN_ERROR_S if offset == latest else (latest - offset) // 1_000_000 + 1
+            else:
+                boot.error_s = max(offset - earliest, latest - offset) // 1_000_000 + 1
+                earliest += boot.uptime_us
+            floor, latest = offset + boot.uptime_us, latest + boot.uptime_us

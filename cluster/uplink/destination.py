@@ -1,0 +1,134 @@
+"""The publisher through which an uplink sends readings to a Kittiwake broker, and learns what is wanted there."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+
+from cluster.uplink.client import ProtocolClient
+from cluster.uplink.ends import EVERYTHING, Destination
+from cluster.uplink.forms import encoded
+from cluster.uplink.reading import Reading
+from cluster.wire import columns, frames
+from cluster.wire.columns import UINT32
+from cluster.wire.compression import Compressor
+
+BLANK = b"\xc1"
+"""The publication that only uses up a sequence number. Matchers reject it, because msgpack never uses this byte."""
+FRAME_READINGS = 256
+FRAME_BYTES = 16 << 10
+"""The target size of a frame. It is small, because a broker allows only a few seconds for a frame to arrive."""
+FRAME_SPAN_US = 1_000_000
+"""A frame has one publication time, so it holds only readings that were measured this close together."""
+FRAME_OVERHEAD_BYTES = 2048
+"""The space for a frame's header and key, and for the growth of data that cannot be compressed."""
+
+
+class PublishingDestination(ProtocolClient, Destination):
+    """Publishes numbered readings.
+
+    Args:
+        compress: Compress the frames if the broker supports it.
+        asks_interest: Announce that anything may come, in order to learn what the broker's subscribers want.
+    """
+
+    def __init__(self, client_id: str, *, compress: bool = True, asks_interest: bool = True) -> None:
+        super().__init__(client_id)
+        self._compresses = compress
+        self._asks_interest = asks_interest
+        self._compressor: Compressor | None = None
+        self._window = self._window_bytes = self._string_bytes = self._publication_bytes = 0
+        self._sent = 0
+        """The last sequence number sent on this connection."""
+        self._sizes: deque[int] = deque()
+        """The sizes of the unacknowledged publications."""
+        self._flight_bytes = 0
+        self._too_large: dict[int, str] = {}
+        self._withdrawing: dict[int, str] = {}
+        """The keys of the unanswered Unpublish requests."""
+
+    @property
+    def credit(self) -> int:
+        return max(self._window - len(self._sizes), 0) if self.is_open and self.closing is None else 0
+
+    def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
+        batch: list[tuple[bytes, str]] = []
+        batch_bytes = valid_for_ms = time_us = 0
+        sequence = first_sequence
+        for reading in readings[: self.credit]:
+            publication = BLANK if reading is None else encoded(reading, self._string_bytes)
+            if len(publication) > self._publication_bytes:
+                self._too_large[sequence] = f"it has {len(publication)} bytes, the limit is {self._publication_bytes}"
+                reading, publication = None, BLANK
+            if self._sizes and self._flight_bytes + len(publication) > self._window_bytes:
+                break
+            valid, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, time_us, "")
+            size = len(publication) + 4 * len(key) + 8
+            is_full = len(batch) >= FRAME_READINGS or batch_bytes + size > min(FRAME_BYTES, self._publication_bytes)
+            if batch and (is_full or valid != valid_for_ms or abs(at_us - time_us) >= FRAME_SPAN_US):
+                self._publish(sequence - len(batch), batch, valid_for_ms, time_us)
+                batch, batch_bytes = [], 0
+            if not batch:
+                valid_for_ms, time_us = valid, at_us
+            batch.append((publication, key if valid else ""))
+            batch_bytes += size
+            self._sizes.append(len(publication))
+            self._flight_bytes += len(publication)
+            sequence += 1
+        if batch:
+            self._publish(sequence - len(batch), batch, valid_for_ms, time_us)
+        return sequence - first_sequence
+
+    def withdraw(self, key: str) -> None:
+        request = next(self._requests)
+        self._withdrawing[request] = key
+        self._write(frames.Unpublish(request, None, 0, key))
+
+    def disconnected(self) -> None:
+        super().disconnected()
+        self.knows_interest = False
+        self._sent = self._flight_bytes = 0
+        self._sizes.clear()
+        self._too_large.clear()
+        self._withdrawing.clear()
+
+    def _publish(self, first: int, batch: list[tuple[bytes, str]], valid_for_ms: int, time_us: int) -> None:
+        publications, keys = zip(*batch, strict=True)
+        lengths = columns.pack(UINT32, map(len, publications))
+        frame = frames.Publish(
+            first,
+            frames.ACKNOWLEDGE_MATCHED,
+            lengths,
+            b"".join(publications),
+            valid_for_ms,
+            max(time_us, 0),
+            list(keys) if any(keys) else [],
+        )
+        self._write(frame if self._compressor is None else self._compressor.compress(frame))
+        self._sent = first + len(batch) - 1
+
+    def _hello(self, user: str, password: str) -> frames.Hello:
+        return frames.Hello(frames.VERSION, self.client_id, self.instance, 1, user=user, password=password)
+
+    def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
+        if isinstance(frame, frames.Acknowledged):
+            self._acknowledge(frame)
+        elif isinstance(frame, frames.Welcome):
+            self._window, self._window_bytes = frame.publish_window, frame.publish_window_bytes
+            self._string_bytes = frame.string_bytes
+            self._publication_bytes = frame.frame_bytes - FRAME_OVERHEAD_BYTES
+            self._compressor = Compressor() if self._compresses and frame.decompresses else None
+            self.interest, self.knows_interest = EVERYTHING, True
+        elif isinstance(frame, frames.Done | frames.Refused) and frame.request in self._withdrawing:
+            reason = frame.reason if isinstance(frame, frames.Refused) else ""
+            self.withdrawn[self._withdrawing.pop(frame.request)] = reason
+
+    def _acknowledge(self, frame: frames.Acknowledged) -> None:
+        self._window, self._window_bytes = frame.window, frame.window_bytes
+        while len(self._sizes) > max(self._sent - frame.upto, 0):
+            self._flight_bytes -= self._sizes.popleft()
+        self.acknowledged = max(self.acknowledged, min(frame.upto, self._sent))
+        for sequence, reason in frame.rejected:
+            if not reason.startswith(frames.OVERLOADED):
+                self.refused[sequence] = self._too_large.pop(sequence, reason)
+        self.not_retained.update(frame.not_kept)

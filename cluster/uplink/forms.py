@@ -1,0 +1,150 @@
+"""Convert a reading between the forms in which it arrives, waits and leaves.
+
+The outbox stores a reading raw. Its outgoing form is derived again whenever it is sent, so the privacy rules in force
+at that moment apply:
+
+    privacy rules -> remaining expiry -> topic prefix -> stamp
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
+from cluster.mqtt.publishing import retained_key
+from cluster.uplink.ends import Arrival
+from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
+from cluster.wire.content import content_attributes, take_content
+from cluster.wire.frames import UNTIL_UNPUBLISHED
+
+TOPIC = "topic"
+STAMPED = ("edge.", "origin.")
+"""The prefixes of the attribute names that an uplink may add."""
+
+_decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def gateway_stamp(reading: Reading) -> None:
+    """Add when and from whom the gateway accepted a reading. The values of a gateway further down stay."""
+    attributes = reading.attributes
+    if "edge.time" not in attributes:
+        attributes["edge.time"] = reading.time_us // 1000 / 1000
+        if reading.time_error_s:
+            attributes["edge.time_error"] = reading.time_error_s
+    if reading.publisher:
+        attributes.setdefault("edge.publisher", reading.publisher)
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """What an uplink does to the readings on their way, apart from applying the privacy rules."""
+
+    prefix: str = ""
+    """Text to put before topics, response topics and keys."""
+    removes_prefix: bool = False
+    """Whether to remove the prefix where it occurs, instead of adding it."""
+    select: Callable[[Reading], Reading | None] | None = None
+    """Converts each reading before it is stored. None as the result skips the reading."""
+    stamp: Callable[[Reading], None] | None = None
+    """Adds attributes with the prefixes in STAMPED, after the privacy rules."""
+    corrects_clock: bool = False
+    """Whether the source runs on this machine, whose clock may be wrong, so the destination's clock counts."""
+    expires_s: float | None = None
+    """The age at which a reading that is not retained is dropped."""
+
+    def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:
+        """Return the form in which a reading leaves, or None if it has expired. `raw` is changed."""
+        verdict = privacy.apply(raw)
+        if isinstance(verdict, Withheld):
+            return verdict
+        reading = verdict.reading
+        # The age counts from the time that may be known upstream, or the remaining expiry would reveal the exact one.
+        if not self._age(reading, max(now_us - max(reading.time_us, verdict.not_before_us), 0) // 1000):
+            return None
+        if self.prefix:
+            self._rename(reading)
+        if reading.key:
+            reading.key = retained_key(reading.key.lstrip("\0"))  # a broker refuses long keys, and those of conditions
+        if self.stamp is not None:
+            self.stamp(reading)
+        return verdict
+
+    def _age(self, reading: Reading, age_ms: int) -> bool:
+        """Deduct a reading's age from its expiry and validity. Return False if it has expired."""
+        content = reading.content
+        if content is not None and content.expires_s is not None and not reading.is_withdrawal:
+            if age_ms >= 1000 * max(content.expires_s, 1):
+                return False
+            reading.content = msgspec.structs.replace(content, expires_s=content.expires_s - age_ms // 1000)
+        if 0 < reading.valid_for_ms < UNTIL_UNPUBLISHED:
+            reading.valid_for_ms = max(reading.valid_for_ms - age_ms, 0)
+            reading.key = reading.key if reading.valid_for_ms else ""
+        return self.expires_s is None or bool(reading.key or reading.valid_for_ms) or age_ms < 1000 * self.expires_s
+
+    def _rename(self, reading: Reading) -> None:
+        topic, content = reading.attributes.get(TOPIC), reading.content
+        is_topic_key = type(topic) is str and bool(reading.key) and reading.key == retained_key(topic)
+        if type(topic) is str:
+            reading.attributes[TOPIC] = self._renamed(topic)
+        if reading.key:
+            reading.key = reading.attributes[TOPIC] if is_topic_key else self._renamed(reading.key)
+        if content is not None and content.response_topic is not None:
+            reading.content = msgspec.structs.replace(content, response_topic=self._renamed(content.response_topic))
+
+    def _renamed(self, name: str) -> str:
+        return name.removeprefix(self.prefix) or name if self.removes_prefix else self.prefix + name
+
+    def before_route(self, interest: NormalForm) -> NormalForm | None:
+        """Return a filter that holds before the prefix and the stamp wherever `interest` holds after them."""
+        conjunctions = (self._conjunction_before(one) for one in interest)
+        return tuple(one for one in conjunctions if one is not None) or None
+
+    def _conjunction_before(self, conjunction: Conjunction) -> Conjunction | None:
+        atoms: list[AnyAtom] = []
+        for atom in conjunction:
+            names = (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
+            if any(name.startswith(STAMPED) for name in names):
+                continue
+            if not self.prefix or TOPIC not in names:
+                atoms.append(atom)
+            elif self.removes_prefix:
+                continue
+            elif isinstance(atom, OneOf) and not atom.negated:
+                values = [one for one in atom.values if type(one) is not str or one.startswith(self.prefix)]
+                if not values:
+                    return None
+                local = (one.removeprefix(self.prefix) if type(one) is str else one for one in values)
+                atoms.append(OneOf(TOPIC, tuple(local)))
+            elif isinstance(atom, Pattern) and atom.operator == "starts_with" and not atom.negated:
+                if self.prefix.startswith(atom.text):
+                    continue
+                if not atom.text.startswith(self.prefix):
+                    return None
+                atoms.append(Pattern(TOPIC, atom.operator, atom.text.removeprefix(self.prefix)))
+        return tuple(atoms)
+
+
+def reading_of(arrival: Arrival) -> Reading:
+    """Decode what the source has delivered, including whether it is retained and under which key."""
+    attributes = _decode(arrival.publication)
+    content = take_content(attributes)
+    key, valid_for_ms = "", 0
+    if content is not None and content.retain and type(topic := attributes.get(TOPIC)) is str:
+        key = retained_key(topic)
+        if content.payload:
+            valid_for_ms = UNTIL_UNPUBLISHED if content.expires_s is None else max(1000 * content.expires_s, 1)
+    return Reading(
+        attributes, content, key, valid_for_ms, arrival.publisher, arrival.time_us, arrival.instance, arrival.sequence
+    )
+
+
+def encoded(reading: Reading, string_bytes: int) -> bytes:
+    """Encode a reading as a publication for a broker whose strings have at most `string_bytes`."""
+    if reading.content is None:
+        return _encode(reading.attributes)
+    return _encode(content_attributes(reading.content, string_bytes) | reading.attributes)

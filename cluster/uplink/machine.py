@@ -1,0 +1,480 @@
+"""The state machine of an uplink: it moves readings from a source through the outbox to a destination.
+
+A reading that the source has delivered reaches the destination once and in order, if the privacy rules let it leave and
+it is wanted when its turn comes. Only the outbox's limits and an expiry can lose it, and both are counted.
+
+The shell passes received bytes to the two ends, calls `turn`, and then writes the ends' output. A turn is one
+transaction, and nothing that depends on it is written before it is on disk:
+
+    1. delete the numbered readings that the destination has acknowledged
+    2. store what the source has delivered, and enforce the limits
+    3. if the destination's interest is current: number the next wanted readings, and discard the others
+
+If the disk fails, the ends keep their input and a later turn tries again. The source then blocks its publishers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from cluster.language import decode_normal, encode_normal, normal_matches, tree_of_normal
+from cluster.language.normal import NormalForm
+from cluster.language.printer import text_of
+from cluster.uplink.dating import Now
+from cluster.uplink.ends import EVERYTHING, Destination, End, Source
+from cluster.uplink.forms import Route, reading_of
+from cluster.uplink.outbox import ROW_BYTES, Outbox
+from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
+from cluster.uplink.settings import OutboxSettings
+from cluster.uplink.status import DROPPED, NOT_RETAINED, REFUSED, SENT, TAKEN, UNWANTED, WITHHELD, UplinkStatus
+from cluster.uplink.store import DiskError, Entry, Numbered, Store, Waiting, decode_entry
+from cluster.wire.frames import UNTIL_UNPUBLISHED
+
+BATCH, BATCH_BYTES = 2048, 1 << 20
+"""The most readings that one step of a turn examines."""
+NUMBERED_BYTES = 8 << 20
+DISK_RETRY_US = 2_000_000
+TIDY_US = 60_000_000
+RECENT = 100
+EXPIRED = DROPPED + "expired"
+
+
+class Uplink:
+    """Forwards readings. It owns the two ends, and is used by one thread at a time.
+
+    Args:
+        privacy: The owner's rules. With None, as before the first valid rules file, nothing leaves.
+        instance: A random number below 2**63 that no earlier process has used.
+        boot_id: Text that changes whenever the machine starts.
+
+    Raises:
+        DiskError: The store cannot be read.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        settings: OutboxSettings,
+        route: Route,
+        source: Source,
+        destination: Destination,
+        privacy: PrivacyRules | None,
+        *,
+        instance: int,
+        boot_id: str,
+        now: Now,
+    ) -> None:
+        self.source, self.destination = source, destination
+        self.recent: deque[Reading] = deque(maxlen=RECENT)
+        """The last readings sent, as they left."""
+        self._outbox = outbox = Outbox(store, boot_id, now)
+        self._settings, self._route, self._privacy, self._instance = settings, route, privacy, instance
+        self._limit_bytes, self._age_us = settings.limit_bytes, settings.age_s * 1e6
+        self._now = now
+        self._interest = _decoded(outbox.state.interest)
+        """What the destination wanted when it was last heard."""
+        self._interest_text = _text(self._interest)
+        self._asked: tuple[NormalForm | None, PrivacyRules | None] | None = None
+        """The interest and rules from which the source's subscription was derived."""
+        self._sent = 0
+        """The last sequence number sent on the current connection."""
+        self._blanks: dict[int, str] = {}
+        """The outcomes of numbered readings that may no longer leave, by sequence number."""
+        self._withdrawing: set[str] = set()
+        self._was_connected = False
+        self._swept = 0
+        """The place up to which a full outbox has no unwanted readings."""
+        self._oldest_us: int | None = None
+        self._disk_error = self._blocked = ""
+        self._take_at_us = self._write_at_us = self._tidy_at_us = 0
+        """The uptimes before which a turn does not store readings, use the disk at all, or tidy it."""
+        source.mark = outbox.state.mark
+        if not outbox.numbered:
+            outbox.use_instance(instance)
+        destination.instance, destination.acknowledged = outbox.state.instance, outbox.state.acknowledged
+
+    def set_privacy(self, privacy: PrivacyRules | None) -> None:
+        """Replace the rules, also for the readings that wait and for those that are sent again."""
+        self._privacy, self._swept = privacy, 0
+
+    def disconnected(self, end: End) -> None:
+        """Handle the end of a connection to the source or the destination."""
+        end.disconnected()
+        if end is self.destination:
+            self._sent, self._was_connected = 0, False
+            self._withdrawing.clear()
+
+    def turn(self, now: Now) -> bool:
+        """Act on everything that the ends have received. Return whether another turn could do more at once."""
+        self._now = now
+        self._observe()
+        prepared: list[Reading] = []
+        has_more = False
+        if now.uptime_us >= self._write_at_us:
+            takes = now.uptime_us >= self._take_at_us
+            try:
+                has_more = self._write(prepared, takes=takes)
+            except DiskError as error:
+                # Deleting may still work where adding has failed, and it frees space.
+                self._disk_error, self._take_at_us = str(error), now.uptime_us + DISK_RETRY_US
+                self._write_at_us = 0 if takes else self._take_at_us
+                prepared, has_more = [], takes
+        self._send(prepared)
+        self._update_subscription()
+        return has_more
+
+    def refused(self) -> list[tuple[Reading, str]]:
+        """Return the raw readings that the destination has refused, with its reasons. Raises DiskError."""
+        return [(self._dated(decode_entry(entry)), reason) for entry, reason in self._outbox.store.refused()]
+
+    def retry_refused(self) -> int:
+        """Put the refused readings at the end of the outbox, and return their number. Raises DiskError."""
+        outbox = self._outbox
+        with outbox.transaction():
+            entries = [decode_entry(entry) for entry, _ in outbox.store.refused()]
+            for entry in entries:
+                # It is older than whatever has been retained under its key since.
+                entry.queued_us, entry.reading.key, entry.reading.valid_for_ms = outbox.running_us, "", 0
+            outbox.take(entries)
+            outbox.store.clear_refused()
+            outbox.count(REFUSED, -len(entries))
+        return len(entries)
+
+    # The transaction ----------------------------------------------------------------------------------------------
+
+    def _observe(self) -> None:
+        dating, destination = self._outbox.dating, self.destination
+        dating.observe(self._now)
+        if destination.is_open:
+            dating.times.contact_us = dating.times.running_us
+            dating.learn(destination.clock_offset_us, destination.clock_error_us)
+        if destination.knows_interest and destination.interest != self._interest:
+            self._interest, self._swept = destination.interest, 0
+            self._interest_text = _text(self._interest)
+
+    def _write(self, prepared: list[Reading], *, takes: bool) -> bool:
+        outbox, source, destination = self._outbox, self.source, self.destination
+        with outbox.transaction():
+            outbox.state.interest = _encoded(self._interest)
+            self._settle()
+            if destination.is_open and not self._was_connected:
+                outbox.state.backlog_upto = outbox.state.last_place
+            has_taken = takes and self._take()
+            has_more = self._drop_old()
+            has_more |= self._admit(prepared)
+            has_more |= self._drop_excess()
+            if self._now.uptime_us >= self._tidy_at_us:
+                self._tidy_at_us = self._now.uptime_us + TIDY_US
+                outbox.store.tidy(outbox.running_us)
+        self._was_connected = destination.is_open
+        if has_taken:
+            source.stored()
+        if takes:
+            self._disk_error = ""
+        source.lost = source.sessions_lost = 0
+        self._withdrawing -= destination.withdrawn.keys()
+        for answers in (destination.refused, destination.not_retained, destination.withdrawn):
+            answers.clear()
+        self._blanks = {one: outcome for one, outcome in self._blanks.items() if one > destination.acknowledged}
+        if destination.instance != outbox.state.instance:
+            destination.instance, destination.acknowledged, destination.closing = outbox.state.instance, 0, ""
+        return has_more
+
+    def _settle(self) -> None:
+        outbox, source, destination = self._outbox, self.source, self.destination
+        settled = outbox.settle(destination.acknowledged)
+        failed = [one for one in settled if one.sequence in destination.refused] if destination.refused else []
+        outbox.count(SENT, len(settled) - len(failed))
+        for one in failed:
+            if one.sequence in self._blanks:
+                self._count_discarded(self._blanks[one.sequence])
+                continue
+            reason = destination.refused[one.sequence]
+            outbox.count_loss(REFUSED, f"a reading was refused, and is kept for a retry: {reason}")
+            evicted = outbox.store.add_refused(one.entry, reason)
+            outbox.count(REFUSED, -evicted)
+            outbox.count(DROPPED + REFUSED, evicted)
+        for reason in destination.not_retained.values():
+            outbox.count_loss(NOT_RETAINED, f"a reading was delivered, but {reason}")
+        for key, reason in destination.withdrawn.items():
+            outbox.state.withdrawals.pop(key, None)
+            outbox.count_loss(NOT_RETAINED, f"the retained reading {key!r} was not withdrawn: {reason}", bool(reason))
+        outbox.count_loss(DROPPED + "source", "the queue of the durable session overflowed", source.lost)
+        if source.sessions_lost:
+            outbox.state.last_loss = (outbox.running_us, "the durable session had ended; its readings are missing")
+        if not outbox.numbered and outbox.state.instance != self._instance:
+            outbox.use_instance(self._instance)
+
+    def _take(self) -> bool:
+        """Store the source's readings, and return False if there is no space for them."""
+        outbox, source, select = self._outbox, self.source, self._route.select
+        self._blocked = ""
+        if source.arrivals and self._settings.full == "block" and outbox.state.waiting_bytes >= self._limit_bytes:
+            self._blocked = "the outbox is full (outbox.bytes), so publishers wait"
+        elif source.arrivals and outbox.store.lacks_space():
+            self._blocked = "the disk is nearly full, so publishers wait"
+        if self._blocked:
+            return False
+        readings = map(reading_of, source.arrivals)
+        selected = readings if select is None else filter(None, map(select, readings))
+        locate, running_us = outbox.dating.locate, outbox.running_us
+        corrects = self._route.corrects_clock
+        entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
+        outbox.take(entries)
+        outbox.count(TAKEN, len(entries))
+        outbox.state.mark = source.mark
+        return True
+
+    def _drop_old(self) -> bool:
+        """Drop the readings that have reached the age limit. Return whether more may have."""
+        outbox = self._outbox
+        rows = outbox.store.waiting(0, 1, 1) if outbox.state.waiting else []
+        self._oldest_us = decode_entry(rows[0].entry).queued_us if rows else None
+        limit_us = outbox.running_us - self._age_us
+        if self._oldest_us is None or self._oldest_us >= limit_us:
+            return False
+        old = [
+            row for row in outbox.store.waiting(0, BATCH, BATCH_BYTES) if decode_entry(row.entry).queued_us < limit_us
+        ]
+        outbox.delete(old)
+        outbox.count_loss(DROPPED + "age", "readings were dropped at the age limit (outbox.age)", len(old))
+        return True
+
+    def _drop_excess(self) -> bool:
+        """Bring the outbox towards its size limit, unwanted readings first. Return whether it is still above."""
+        outbox = self._outbox
+        excess = outbox.state.waiting_bytes - self._limit_bytes
+        if excess <= 0 or self._settings.full == "block":
+            return False
+        rows = [] if self._privacy is None else outbox.store.waiting(self._swept, BATCH, BATCH_BYTES)
+        is_sweeping, dropped = bool(rows), []
+        for row in rows or outbox.store.waiting(0, BATCH, excess):
+            if excess <= 0:
+                break
+            self._swept = max(self._swept, row.place) if is_sweeping else self._swept
+            form = self._form(row.entry, is_replaced=row.key is None) if is_sweeping else None
+            if is_sweeping and (row.key is not None or (isinstance(form, Leaves) and self._is_wanted(form.reading))):
+                continue
+            if isinstance(form, Withheld):
+                outbox.count(WITHHELD + form.rule)
+            else:
+                kind, reason = ("readings that nobody wanted", "full_unwanted") if is_sweeping else ("readings", "full")
+                outbox.count_loss(DROPPED + reason, f"{kind} were dropped from the full outbox (outbox.bytes)")
+            dropped.append(row)
+            excess -= len(row.entry) + ROW_BYTES
+        outbox.delete(dropped)
+        return excess > 0 and bool(rows or dropped)
+
+    def _admit(self, prepared: list[Reading]) -> bool:
+        """Number the next wanted readings and add their outgoing forms to `prepared`. Return whether more could be."""
+        outbox, destination = self._outbox, self.destination
+        state = outbox.state
+        is_current = destination.knows_interest and destination.instance == state.instance == self._instance
+        has_unsent = max(self._sent, state.acknowledged) < state.last_sequence
+        if not (state.waiting and is_current and self._may_send) or has_unsent:
+            return False
+        space = min(destination.credit, self._settings.window - len(outbox.numbered))
+        if space <= 0 or (outbox.numbered and sum(len(one.entry) for one in outbox.numbered) >= NUMBERED_BYTES):
+            return False
+        has_more = False
+        for after in (state.backlog_upto, 0) if self._settings.backlog == "beside" and state.backlog_upto else (0,):
+            # The backlog leaves half of the window to new readings.
+            is_backlog = not after and self._settings.backlog == "beside"
+            limit = space - len(prepared) - (self._settings.window - len(outbox.numbered)) // 2 * is_backlog
+            limit = max(limit, min(space - len(prepared), not outbox.numbered))
+            rows = outbox.store.waiting(after, min(2 * limit + 64, BATCH), BATCH_BYTES) if limit > 0 else []
+            done = self._admit_rows(rows, limit, prepared)
+            outbox.delete(rows[:done])
+            has_more |= bool(done)
+        return has_more and bool(state.waiting)
+
+    def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> int:
+        """Number up to `limit` of these readings and discard the unwanted ones. Return how many are done with."""
+        outbox, now_us = self._outbox, self._now_us
+        state = outbox.state
+        numbered: list[Numbered] = []
+        done = 0
+        for row in rows:
+            if len(numbered) >= limit or len(state.withdrawals) >= self._settings.window:
+                break
+            form = self._form(row.entry, is_replaced=row.key is None)
+            reading = form.reading if isinstance(form, Leaves) else None
+            if isinstance(form, Leaves) and (form.not_before_us > now_us or form.reading.key in state.withdrawals):
+                break  # a withdrawal may be repeated, so the key's next reading must wait for its answer
+            done += 1
+            if reading is None or not self._is_wanted(reading):
+                self._count_discarded(UNWANTED if reading is not None else _outcome(form))
+                reading = None
+            else:
+                numbered.append(Numbered(state.last_sequence + len(numbered) + 1, row.entry, row.key is None))
+                prepared.append(reading)
+            if row.key is not None and (
+                not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal
+            ):
+                self._replace(row.key, reading, state.last_sequence + len(numbered))
+        outbox.number(numbered)
+        return done
+
+    def _replace(self, key: str, sent: Reading | None, sequence: int) -> None:
+        """Record what a key's newest reading has left retained upstream, and withdraw what it makes obsolete."""
+        outbox = self._outbox
+        obsolete = {outbox.store.pop_retained(key), sent.key if sent is not None else None}
+        if sent is not None and sent.key and sent.valid_for_ms:
+            obsolete.discard(sent.key)
+            until_us = min(outbox.running_us + 1000 * sent.valid_for_ms, UNTIL_UNPUBLISHED)
+            outbox.store.set_retained(key, sent.key, until_us)
+        outbox.state.withdrawals |= {one: sequence for one in obsolete if one}
+
+    def _count_discarded(self, outcome: str) -> None:
+        if outcome == EXPIRED:
+            self._outbox.count_loss(outcome, "readings expired before they could be sent")
+        else:
+            self._outbox.count(outcome)
+
+    # Readings -----------------------------------------------------------------------------------------------------
+
+    @property
+    def _may_send(self) -> bool:
+        """Whether there are privacy rules, and a clock that shows whether readings have expired."""
+        return self._privacy is not None and (self._route.expires_s is None or self.source.is_subscribed)
+
+    @property
+    def _now_us(self) -> int:
+        """The current time on the clock by which the readings are dated."""
+        if self._route.corrects_clock:
+            return self._outbox.dating.now_us
+        offset_us = self.source.clock_offset_us
+        return self._now.wall_us if offset_us is None else self._now.uptime_us + offset_us
+
+    def _dated(self, entry: Entry) -> Reading:
+        reading = entry.reading
+        if entry.boot:
+            reading.time_us, reading.time_error_s = self._outbox.dating.date(entry.boot, entry.uptime_us)
+        return reading
+
+    def _form(self, entry: bytes, *, is_replaced: bool) -> Leaves | Withheld | None:
+        """Return the form in which a stored reading would leave now, or None if it has expired."""
+        assert self._privacy is not None, "nothing leaves without privacy rules"
+        reading = self._dated(decode_entry(entry))
+        if is_replaced and reading.key:
+            reading.key, reading.valid_for_ms = "", 0
+        return self._route.outgoing(reading, self._privacy, self._now_us)
+
+    def _is_wanted(self, reading: Reading) -> bool:
+        """Return whether to send a reading. It is tested as it leaves, so raw values influence nothing upstream."""
+        settings = self._settings
+        if settings.send == "all" or ((reading.key or reading.valid_for_ms) and settings.retained == "always"):
+            return True
+        return self._interest is not None and normal_matches(self._interest, reading.attributes)
+
+    # The ends -----------------------------------------------------------------------------------------------------
+
+    def _send(self, prepared: list[Reading]) -> None:
+        """Send the numbered readings that this connection has not sent, and the withdrawals that are due."""
+        outbox, destination = self._outbox, self.destination
+        if not destination.is_open or destination.closing is not None:
+            return
+        self._sent = max(self._sent, destination.acknowledged)
+        while self._may_send and destination.credit and self._sent < outbox.state.last_sequence:
+            readings, prepared = [*prepared] or self._again(), []
+            count = destination.send(self._sent + 1, readings) if readings else 0
+            self._sent += count
+            self.recent.extend(filter(None, readings[max(count - RECENT, 0) : count]))
+            if not count or count < len(readings):
+                break
+        for key, after in outbox.state.withdrawals.items():
+            # An earlier reading that was sent again would be retained again.
+            if after <= outbox.state.acknowledged and key not in self._withdrawing:
+                self._withdrawing.add(key)
+                destination.withdraw(key)
+
+    def _again(self) -> list[Reading | None]:
+        """Return the next numbered readings to send, under the current privacy rules."""
+        readings: list[Reading | None] = []
+        first = self._sent - self._outbox.state.acknowledged
+        for one in self._outbox.numbered[first : first + min(self.destination.credit, BATCH // 8)]:
+            form = self._form(one.entry, is_replaced=one.is_replaced)
+            if not isinstance(form, Leaves):
+                self._blanks[one.sequence] = _outcome(form)
+            elif form.not_before_us > self._now_us:
+                break
+            readings.append(form.reading if isinstance(form, Leaves) else None)
+        return readings
+
+    def _update_subscription(self) -> None:
+        """Make the source deliver, and its sensors measure, what is wanted or may be wanted after an outage."""
+        if self._settings.send == "all" or (self.source.keeps_all and not self.destination.knows_interest):
+            interest: NormalForm | None = EVERYTHING
+        else:
+            interest = self._interest
+            if not self.destination.knows_interest:
+                return
+        if self._asked != (interest, self._privacy):
+            self._asked = (interest, self._privacy)
+            local = None if interest is None else self._route.before_route(interest)
+            if local is not None:
+                local = EVERYTHING if self._privacy is None else self._privacy.local_filter(local)
+            self.source.want(local or None)
+
+    def status(self) -> UplinkStatus:
+        outbox, source, destination = self._outbox, self.source, self.destination
+        state, running_us = outbox.state, outbox.running_us
+        counts, loss = state.counts, state.last_loss
+        oldest_s = 0.0 if self._oldest_us is None or not state.waiting else (running_us - self._oldest_us) / 1e6
+        is_filling = not destination.is_open and oldest_s >= 1
+        ahead_us = outbox.dating.own_error_us if self._route.corrects_clock else None
+        problems = [
+            self._disk_error and f"the outbox cannot be written, so publishers wait: {self._disk_error}",
+            self._blocked,
+            "there are no valid privacy rules, so nothing leaves" if self._privacy is None else "",
+            source.problem if source.is_open else f"the source of the readings is not connected: {source.trouble}",
+            destination.problem,
+        ]
+        return UplinkStatus(
+            connected=destination.is_open,
+            cut_s=0.0 if destination.is_open else (running_us - outbox.dating.times.contact_us) / 1e6,
+            trouble="" if destination.is_open else destination.trouble,
+            source_connected=source.is_open,
+            problems=list(filter(None, problems)),
+            interest=self._interest_text,
+            interest_is_current=destination.knows_interest,
+            waiting=state.waiting,
+            waiting_bytes=state.waiting_bytes,
+            limit_bytes=self._limit_bytes,
+            oldest_s=oldest_s,
+            full_in_s=max(self._limit_bytes / state.waiting_bytes - 1, 0) * oldest_s if is_filling else None,
+            numbered=len(outbox.numbered),
+            taken=counts.get(TAKEN, 0),
+            sent=counts.get(SENT, 0),
+            unwanted=counts.get(UNWANTED, 0),
+            withheld=_with_prefix(counts, WITHHELD),
+            dropped=_with_prefix(counts, DROPPED),
+            refused=counts.get(REFUSED, 0),
+            not_retained=counts.get(NOT_RETAINED, 0),
+            last_loss="" if loss is None else loss[1],
+            last_loss_s=None if loss is None else (running_us - loss[0]) / 1e6,
+            clock_ahead_s=None if ahead_us is None else ahead_us / 1e6,
+        )
+
+
+def _outcome(form: Leaves | Withheld | None) -> str:
+    return WITHHELD + form.rule if isinstance(form, Withheld) else EXPIRED
+
+
+def _with_prefix(counts: dict[str, int], prefix: str) -> dict[str, int]:
+    return {name.removeprefix(prefix): count for name, count in counts.items() if name.startswith(prefix)}
+
+
+def _encoded(interest: NormalForm | None) -> bytes | None:
+    return None if interest is None else b"" if interest == EVERYTHING else encode_normal(interest)
+
+
+def _decoded(interest: bytes | None) -> NormalForm | None:
+    return None if interest is None else decode_normal(interest) if interest else EVERYTHING
+
+
+def _text(interest: NormalForm | None) -> str | None:
+    if interest is None:
+        return None
+    tree = tree_of_normal(interest)
+    return "true" if tree is None else text_of(tree)

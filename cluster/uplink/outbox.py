@@ -1,0 +1,116 @@
+"""The readings that an uplink has on disk: those that wait, and those that are numbered.
+
+    take      a reading is stored raw, and waits
+    number    it gets the next sequence number, on disk, before it is sent for the first time
+    settle    the destination has acknowledged it, and it is deleted
+
+The destination discards duplicates by (instance, sequence number), so a numbered reading can be sent any number of
+times. It must never get another number, and its number must never go to another reading. A restored backup or a cloned
+disk would reuse numbers, so each process first finishes the numbered readings, and then uses an instance of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+import msgspec
+
+from cluster.uplink.dating import Dating, Now, Times
+from cluster.uplink.store import Entry, Numbered, State, Store, Waiting, decode_entry
+
+ROW_BYTES = 16
+"""The space that a waiting reading takes on disk beyond its encoded size."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_state = msgspec.msgpack.Decoder(State).decode
+
+
+class Outbox:
+    """Keeps the store and the counters in step. Methods that change anything need a `transaction`."""
+
+    def __init__(self, store: Store, boot_id: str, now: Now) -> None:
+        self.store = store
+        self._saved = store.load("state") or _encode(State())
+        self.state = _decode_state(self._saved)
+        self.dating = Dating(msgspec.msgpack.decode(store.load("times") or _encode(Times()), type=Times), boot_id, now)
+        self.numbered = [one for one in store.numbered() if one.sequence > self.state.acknowledged]
+        """The unacknowledged readings, with consecutive sequence numbers."""
+        first: list[Numbered | Waiting] = [*self.numbered[:1], *store.waiting(0, 1, 1)]
+        self.dating.discard_before(min((decode_entry(one.entry).boot for one in first), default=self.dating.number))
+
+    @property
+    def running_us(self) -> int:
+        return self.dating.times.running_us
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Save the changes that the block makes, or undo them on disk and in memory. Raises DiskError."""
+        numbered = self.numbered
+        try:
+            with self.store.transaction():
+                yield
+                encoded = _encode(self.state)
+                if encoded != self._saved or self.dating.is_changed:
+                    self.store.save("state", encoded)
+                    self.store.save("times", _encode(self.dating.times))
+        except BaseException:
+            self.state, self.numbered = _decode_state(self._saved), numbered
+            raise
+        self._saved, self.dating.is_changed = encoded, False
+
+    def count(self, outcome: str, number: int = 1) -> None:
+        if number:
+            self.state.counts[outcome] = self.state.counts.get(outcome, 0) + number
+
+    def count_loss(self, outcome: str, description: str, number: int = 1) -> None:
+        """Count an outcome that the owner should know about."""
+        if number:
+            self.count(outcome, number)
+            self.state.last_loss = (self.running_us, description)
+
+    def take(self, entries: Sequence[Entry]) -> None:
+        state = self.state
+        rows = [
+            Waiting(place, entry.reading.key or None, _encode(entry))
+            for place, entry in enumerate(entries, state.last_place + 1)
+        ]
+        self.store.append(rows)
+        state.last_place += len(rows)
+        state.waiting += len(rows)
+        state.waiting_bytes += _size(rows)
+
+    def delete(self, rows: Sequence[Waiting]) -> None:
+        """Remove waiting readings."""
+        self.store.delete(row.place for row in rows)
+        self.state.waiting -= len(rows)
+        self.state.waiting_bytes -= _size(rows)
+
+    def number(self, readings: Sequence[Numbered]) -> None:
+        """Bind readings to the next sequence numbers, which they already carry."""
+        if readings:
+            assert readings[0].sequence == self.state.last_sequence + 1, "a gap in the sequence numbers"
+            self.store.add_numbered(readings)
+            self.numbered = [*self.numbered, *readings]
+            self.state.last_sequence = readings[-1].sequence
+
+    def settle(self, upto: int) -> list[Numbered]:
+        """Remove and return the numbered readings up to an acknowledged sequence number."""
+        count = upto - self.state.acknowledged
+        if count <= 0:
+            return []
+        settled, self.numbered = self.numbered[:count], self.numbered[count:]
+        self.state.acknowledged = upto
+        self.store.delete_numbered(upto)
+        return settled
+
+    def use_instance(self, instance: int) -> None:
+        """Number further readings under a new publisher instance."""
+        assert not self.numbered, "numbered readings must keep their instance"
+        state = self.state
+        state.instance, state.last_sequence, state.acknowledged = instance, 0, 0
+        state.withdrawals = dict.fromkeys(state.withdrawals, 0)
+
+
+def _size(rows: Sequence[Waiting]) -> int:
+    return sum(len(row.entry) + ROW_BYTES for row in rows)

@@ -1,0 +1,195 @@
+"""The durable subscriber through which an uplink takes readings from a Kittiwake broker.
+
+A notification is acknowledged only after the outbox has stored it, together with its position in the durable session.
+A notification that is delivered again is recognised by that position.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from cluster.errors import FilterError
+from cluster.language import Filter, parse, tree_of_normal
+from cluster.language.normal import NormalForm
+from cluster.language.tree import all_of
+from cluster.uplink.client import ProtocolClient
+from cluster.uplink.ends import Arrival, Source
+from cluster.wire import columns, frames
+from cluster.wire.columns import UINT32, UINT64
+
+WANTED, SCOPE, FIRST_FIXED = 0, 1, 2
+"""The numbers of the subscriptions: what the destination wants, everything in the scope, and the fixed filters."""
+WINDOW = 1024
+"""The most readings that wait in memory to be stored."""
+SESSION_S = 30 * 86_400
+KEEP_ALIVE_US = 500_000
+
+_EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
+
+
+class _Subscription(NamedTuple):
+    filter: str
+    wakes: bool = True
+
+
+class SubscribingSource(ProtocolClient, Source):
+    """Subscribes durably to the readings that are to be forwarded.
+
+    Args:
+        scope: The filter that limits what is forwarded at the destination's request, or None if nothing is.
+        keeps_all: Take everything in the scope, so that nothing is missing when the destination comes back and wants
+            more than before. Sensors still sleep while the destination does not want their readings. Otherwise only
+            what the destination wanted when it was last heard is taken.
+        also: Filters for readings that are taken in any case.
+        expires_s: How long the broker keeps the session while the uplink is away, unless its own limit is lower.
+
+    Raises:
+        FilterError: A filter is invalid.
+    """
+
+    def __init__(
+        self,
+        client_id: str,
+        scope: str | None = "true",
+        *,
+        keeps_all: bool = True,
+        also: Sequence[str] = (),
+        expires_s: int = SESSION_S,
+    ) -> None:
+        super().__init__(client_id)
+        self._scope = None if scope is None else parse(scope)
+        self.keeps_all = keeps_all
+        self._expires_s = expires_s
+        self._desired: dict[int, _Subscription | None] = {
+            number: _Subscription(parse(text).text) for number, text in enumerate(also, FIRST_FIXED)
+        }
+        """The subscriptions by number; None closes one. WANTED stays as it is until the destination is heard."""
+        if self._scope is None:
+            self._desired[WANTED] = None
+        elif keeps_all:
+            self._desired[SCOPE] = _Subscription(self._scope.text, wakes=False)
+        self._pending: dict[int, int] = {}
+        """The subscription numbers of the unanswered requests."""
+        self._refusals: dict[int, str] = {}
+        self._received = self._consumed = 0
+        """The positions up to which this connection has delivered, and acknowledged, notifications."""
+        self._kept_alive_us = 0
+
+    def want(self, interest: NormalForm | None) -> None:
+        if self._scope is None:
+            return
+        text = None if interest is None else _within(self._scope, interest)
+        subscription = None if text is None else _Subscription(text)
+        if WANTED not in self._desired or self._desired[WANTED] != subscription:
+            self._desired[WANTED] = subscription
+            if self.is_open:
+                self._request(WANTED, subscription)
+
+    def stored(self) -> None:
+        self.arrivals.clear()
+        if self._received > self._consumed:
+            self._consumed = self._received
+            self._write(frames.Consumed(self._consumed))
+
+    def tick(self, uptime_us: int) -> None:
+        super().tick(uptime_us)
+        if self.is_open and self.arrivals and uptime_us - self._kept_alive_us > KEEP_ALIVE_US:
+            # While the outbox takes nothing, the broker must block its publishers instead of disconnecting us as slow.
+            self._kept_alive_us = uptime_us
+            self._write(frames.Settle(b"", b""))
+
+    def disconnected(self) -> None:
+        super().disconnected()
+        self._pending.clear()
+        self._refusals.clear()
+        self._received = self._consumed = 0
+
+    def _hello(self, user: str, password: str) -> frames.Hello:
+        # With `reports_handed` and no such reports, restarts never make a reading a dead letter.
+        return frames.Hello(
+            frames.VERSION,
+            self.client_id,
+            instance=1,
+            receive_window=WINDOW,
+            durable=True,
+            expires_s=self._expires_s,
+            user=user,
+            password=password,
+            reports_handed=True,
+        )
+
+    def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
+        return frames.Subscribe(request, number, text, "block", frames.INITIAL_VALID)
+
+    def _request(self, number: int, subscription: _Subscription | None) -> None:
+        request = next(self._requests)
+        self._pending[request] = number
+        if subscription is None:
+            self._write(frames.Unsubscribe(request, number))
+        else:
+            self._write(self._subscribe_frame(request, number, subscription.filter, wakes=subscription.wakes))
+
+    def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
+        if isinstance(frame, frames.Notify):
+            self._take(frame)
+        elif isinstance(frame, frames.Welcome):
+            self._resume(frame)
+        elif isinstance(frame, frames.Done | frames.Refused) and frame.request in self._pending:
+            number = self._pending.pop(frame.request)
+            self._refusals.pop(number, None)
+            if isinstance(frame, frames.Refused):
+                self._refusals[number] = f"a subscription was refused: {frame.reason}"
+            self.problem = "; ".join(self._refusals.values())
+            self.is_subscribed = self.is_subscribed or not self._pending
+        elif isinstance(frame, frames.Dropped) and frame.reason != "closed":
+            self.lost += frame.notifications
+        elif isinstance(frame, frames.Bye) and (limit := _EXPIRY_LIMIT.fullmatch(frame.reason)):
+            self._expires_s, self.closing = int(limit[1]), ""
+
+    def _resume(self, welcome: frames.Welcome) -> None:
+        if not welcome.resumed or welcome.session != self.mark[0]:
+            self.sessions_lost += self.mark != (0, 0)
+            self.mark = (welcome.session, 0)
+        for number in columns.unpack(UINT32, welcome.held):
+            if number != WANTED and number not in self._desired:
+                self._request(number, None)
+        for number, subscription in sorted(self._desired.items(), reverse=True):
+            self._request(number, subscription)
+        self.is_subscribed = self.is_subscribed or not self._pending
+
+    def _take(self, frame: frames.Notify) -> None:
+        numbers, at = columns.unpack(UINT32, frame.numbers), 0
+        session, taken = self.mark
+        for publication, run, sequence, matches, position, flags in zip(
+            columns.cut(frame.payload, columns.unpack(UINT32, frame.lengths)),
+            columns.unpack(UINT32, frame.run),
+            columns.unpack(UINT64, frame.sequence),
+            columns.unpack(UINT32, frame.matches),
+            columns.unpack(UINT64, frame.positions),
+            frame.redelivered,
+            strict=True,
+        ):
+            # WANTED then only wakes sensors. What it alone matches is a card or a result that upstream has asked for.
+            is_unasked = self.keeps_all and matches == 1 and numbers[at] == WANTED
+            at += matches
+            self._received = position
+            # A first delivery is new whatever its position, because the broker may have been restored from a backup.
+            if position > taken or not flags & frames.REDELIVERED:
+                taken = position
+                if not is_unasked:
+                    publisher, instance, time_us = frame.runs[run]
+                    self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us))
+        self.mark = (session, taken)
+
+
+def _within(scope: Filter, interest: NormalForm) -> str | None:
+    """Return the text of `scope and interest`: None if it is never true, and the scope if it is too large."""
+    wanted = tree_of_normal(interest)
+    if wanted is None:
+        return scope.text
+    try:
+        return Filter.from_tree(wanted if scope.normal_form == ((),) else all_of([scope.tree, wanted])).text
+    except FilterError as error:
+        return None if error.limit is None else scope.text

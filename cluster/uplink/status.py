@@ -1,0 +1,104 @@
+"""The state of an uplink, for programs and as lines for people."""
+
+from __future__ import annotations
+
+import msgspec
+
+TAKEN, SENT, UNWANTED, REFUSED, NOT_RETAINED = "taken", "sent", "unwanted", "refused", "not_retained"
+WITHHELD, DROPPED = "withheld:", "dropped:"
+"""The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
+RECENT_S = 86_400
+"""How long a loss makes the uplink count as unhealthy."""
+
+
+class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A snapshot of one uplink. The counts are totals since the outbox was created."""
+
+    connected: bool
+    cut_s: float
+    """How long the destination has been unreachable, not counting time without power."""
+    trouble: str
+    """Why the destination is unreachable, or ""."""
+    source_connected: bool
+    problems: list[str]
+    """What else stops or limits the forwarding."""
+    interest: str | None
+    """The filter for what is wanted upstream, as last heard, or None for nothing."""
+    interest_is_current: bool
+    waiting: int
+    waiting_bytes: int
+    limit_bytes: int
+    oldest_s: float
+    """How long the oldest reading has waited."""
+    full_in_s: float | None
+    """When the outbox will be full if the outage goes on, or None if there is no outage."""
+    numbered: int
+    taken: int
+    sent: int
+    unwanted: int
+    withheld: dict[str, int]
+    """The readings that the privacy rules kept on the site, by rule."""
+    dropped: dict[str, int]
+    """The readings that were lost, by reason."""
+    refused: int
+    not_retained: int
+    last_loss: str
+    """A description of the latest drop or refusal, or ""."""
+    last_loss_s: float | None
+    """How long ago that happened."""
+    clock_ahead_s: float | None
+    """How far this machine's clock is ahead of the destination's, or None if it is not known or does not matter."""
+
+    def is_healthy(self, max_cut_s: float) -> bool:
+        """Return False after a longer outage, while there is a problem, and for a day after a loss."""
+        has_lost = self.last_loss_s is not None and self.last_loss_s < RECENT_S
+        return self.cut_s <= max_cut_s and not self.problems and not has_lost
+
+
+def status_lines(status: UplinkStatus) -> list[str]:
+    """Describe an uplink in a few labelled lines."""
+    interest = {None: "nothing", "true": "everything"}.get(status.interest, status.interest)
+    outbox = f"{status.waiting:,} readings, {_size(status.waiting_bytes)} of {_size(status.limit_bytes)}"
+    if status.waiting:
+        outbox += f", the oldest for {_span(status.oldest_s)}"
+    if status.full_in_s:
+        outbox += f", full in {_span(status.full_in_s)} at this rate"
+    totals = (
+        f"taken {status.taken:,}   sent {status.sent:,}   unwanted {status.unwanted:,}   "
+        f"withheld {_by_kind(status.withheld)}   dropped {_by_kind(status.dropped)}   refused {status.refused:,}"
+    )
+    rows = [
+        ("uplink", "connected" if status.connected else f"cut for {_span(status.cut_s)} ({status.trouble})"),
+        ("interest", f"{interest}" if status.interest_is_current else f"not known now; last heard: {interest}"),
+        ("outbox", f"{outbox}; {status.numbered:,} unacknowledged"),
+        ("totals", totals),
+    ]
+    if ahead_s := status.clock_ahead_s:
+        side = "ahead" if ahead_s > 0 else "behind"
+        rows.append(("clock", f"{_span(abs(ahead_s))} {side}; the times of readings are corrected"))
+    if status.last_loss_s is not None:
+        rows.append(("last loss", f"{_span(status.last_loss_s)} ago: {status.last_loss}"))
+    rows += [("problem", problem) for problem in status.problems]
+    return [f"{label:<10} {text}" for label, text in rows]
+
+
+def _by_kind(counts: dict[str, int]) -> str:
+    parts = ", ".join(f"{kind} {count:,}" for kind, count in sorted(counts.items()))
+    return f"{sum(counts.values()):,} ({parts})" if counts else "0"
+
+
+def _size(size: float) -> str:
+    for unit in ("B", "kB", "MB", "GB"):
+        if size < 999.5:
+            return f"{size:.3g} {unit}"
+        size /= 1000
+    return f"{size:.3g} TB"
+
+
+def _span(seconds: float) -> str:
+    minutes, hours = int(seconds // 60), int(seconds // 3600)
+    if hours >= 48:
+        return f"{hours // 24:,} days"
+    if hours:
+        return f"{hours} h {minutes % 60} min"
+    return f"{minutes} min" if minutes else f"{seconds:.0f} s"
