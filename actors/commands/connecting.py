@@ -50,7 +50,7 @@ async def connected(options: ClientOptions, *, burst: bool = False) -> AsyncIter
 def _asked_password(user: str) -> str:
     """Prompt for a password on the terminal, even if stdin is redirected. Raises CommandFailure without a terminal."""
     try:
-        os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
+        os.close(os.open("CONIN$", os.O_RDWR) if os.name == "nt" else os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
     except OSError as error:
         raise CommandFailure(
             f"{PASSWORD_VARIABLE} is empty, and there is no terminal to ask for the password"

@@ -30,11 +30,17 @@ class SignalHandlers:
     def arm(self) -> None:
         """Install the handlers. Call this again after starting Ray, which replaces the SIGTERM handler."""
         for number in SIGNALS:
-            self._loop.add_signal_handler(number, self._interrupt, number)
+            try:
+                self._loop.add_signal_handler(number, self._interrupt, number)
+            except NotImplementedError:  # on Windows
+                signal.signal(number, lambda got, _: self._loop.call_soon_threadsafe(self._interrupt, got))
 
     def disarm(self) -> None:
         for number in SIGNALS:
-            self._loop.remove_signal_handler(number)
+            try:
+                self._loop.remove_signal_handler(number)
+            except NotImplementedError:
+                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
     def _interrupt(self, number: int) -> None:
         now = self._loop.time()

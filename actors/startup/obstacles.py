@@ -20,7 +20,7 @@ from pathlib import Path
 from actors.listener.acceptor import addresses_of
 from actors.listener.certificate_files import TlsOptions, read_certificate
 from actors.runtime.lane_sockets import lane_context
-from actors.startup.process_table import all_pids, listeners, parent_of
+from actors.startup.process_table import command_of, listeners, parents
 from actors.startup.run_files import is_process, read_run_file, running
 from actors.storage.database import lock_left_at
 from actors.storage.locks import UNSUPPORTED
@@ -237,7 +237,7 @@ def _is_free(host: str, port: int) -> OSError | None:
 
 def _holder_of(port: int) -> int | None:
     """Return the pid that listens on a local port, or None if it belongs to another user."""
-    return next((one.pid for one in listeners(all_pids()) if one.port == port), None)
+    return next((one.pid for one in listeners(parents()) if one.port == port), None)
 
 
 def _named(pid: int | None) -> str:
@@ -248,28 +248,20 @@ def _named(pid: int | None) -> str:
     for one in running():
         if one.run.pid in line:
             return f"cluster {one.run.name!r}"
-    command = _command(pid)
+    command = command_of(pid)
     return f"process {pid}" + (f" ({command[:SHOWN]})" if command else "")
-
-
-def _command(pid: int) -> str:
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
-    return ""
 
 
 def _is_left_over(pid: int | None) -> bool:
     """Return whether a process is an orphaned Ray worker, left over from a dead cluster."""
-    if pid is None or not _command(pid).startswith(WORKER):
+    if pid is None or not command_of(pid).startswith(WORKER):
         return False
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{parent_of(pid)}/comm").read_text().strip() != RAYLET
-    return True
+    return Path(command_of(parents().get(pid, 0)).partition(" --")[0]).name != RAYLET
 
 
 def _line_of(pid: int) -> Iterator[int]:
     """Yield a pid and the pids of all its ancestors."""
-    with contextlib.suppress(OSError):
-        while pid:
-            yield pid
-            pid = parent_of(pid)
+    parent_of = parents()
+    while pid:
+        yield pid
+        pid = parent_of.get(pid, 0)

@@ -1,14 +1,22 @@
-"""Reads processes and their listening sockets from /proc. Finds nothing on systems without /proc."""
+"""Reads processes and their listening sockets from /proc.
+
+Without /proc, as on macOS, the program `ps` describes the processes, and no listening sockets are found.
+"""
 
 from __future__ import annotations
 
+import calendar
 import contextlib
 import ipaddress
 import os
 import struct
+import subprocess
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
+
+HAS_PROC = Path("/proc/self/stat").exists()
 
 _LISTEN = "0A"
 
@@ -19,21 +27,55 @@ class Listener(NamedTuple):
     port: int
 
 
-def all_pids() -> list[int]:
-    return [int(folder.name) for folder in Path("/proc").glob("[0-9]*")]
+def parents() -> dict[int, int]:
+    """Return the pid of each process's parent, by pid."""
+    if not HAS_PROC:
+        return {int(pid): int(parent) for pid, parent in map(str.split, _ps("-A", "-o", "pid=,ppid=").splitlines())}
+    found = {int(folder.name): _stat(int(folder.name)) for folder in Path("/proc").glob("[0-9]*")}
+    return {pid: int(fields[1]) for pid, fields in found.items() if fields}
 
 
-def parent_of(pid: int) -> int:
-    """Return the pid of a process's parent. Raises OSError if the process has exited."""
-    return int(Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[1])
+def started_at(pid: int) -> int | None:
+    """Return a process's start time, in a unit that depends on the system, or None if the process has exited."""
+    fields = _stat(pid) if HAS_PROC else _ps("-p", str(pid), "-o", "stat=,lstart=").split(maxsplit=1)
+    if not fields or fields[0].startswith("Z"):
+        return None
+    return int(fields[19]) if HAS_PROC else calendar.timegm(time.strptime(fields[1]))
+
+
+def command_of(pid: int) -> str:
+    """Return a process's command line, or "" if the process has exited."""
+    if not HAS_PROC:
+        return _ps("-ww", "-p", str(pid), "-o", "args=")
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
+    return ""
+
+
+def _stat(pid: int) -> list[str]:
+    """Return the fields of /proc/PID/stat from the state on, or none if the process has exited."""
+    with contextlib.suppress(OSError):
+        # The state follows the name, which may itself contain parentheses.
+        return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
+    return []
+
+
+def _ps(*arguments: str) -> str:
+    with contextlib.suppress(OSError):  # Windows has no `ps`, and runs no broker
+        environment = os.environ | {"LC_ALL": "C", "TZ": "UTC"}
+        return (
+            subprocess.run(["ps", *arguments], capture_output=True, env=environment)
+            .stdout.decode(errors="replace")
+            .strip()
+        )
+    return ""
 
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
     """Return these pids and those of all their descendants, parents first."""
     children: dict[int, list[int]] = {}
-    for pid in all_pids():
-        with contextlib.suppress(OSError):
-            children.setdefault(parent_of(pid), []).append(pid)
+    for pid, parent in parents().items():
+        children.setdefault(parent, []).append(pid)
     found = list(pids)
     for pid in found:  # grows during the loop
         found += children.pop(pid, [])

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from actors.startup.process_table import started_at
 from cluster.config import Config, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 
@@ -183,16 +184,6 @@ def is_process(run: RunFile) -> bool:
     """Return whether the process that wrote this `run.json` is still running, allowing for pid reuse."""
     started = started_at(run.pid)
     return started is not None and run.started in (None, started)
-
-
-def started_at(pid: int) -> int | None:
-    """Return a process's start time in kernel ticks since boot, or None if it has exited."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return None
-    state, *fields = stat.rpartition(")")[2].split()  # the name in parentheses may itself contain parentheses
-    return None if state == "Z" else int(fields[18])
 
 
 def _write(path: Path, run: RunFile) -> None:

@@ -12,10 +12,10 @@ import logging
 import os
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from pathlib import Path
 from typing import Any
 
 from actors.runtime.shell import Shell
+from actors.startup.process_table import command_of
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.storage.store import StateStore
@@ -211,10 +211,7 @@ class RaySupervisor:
 
 def _is_role(pid: int) -> bool:
     """Return whether this pid still belongs to a broker process, since pids are reused."""
-    try:
-        return b"RoleActor" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return False
+    return "RoleActor" in command_of(pid)
 
 
 async def _returned(actor: Any) -> Any:

@@ -11,6 +11,7 @@ mapping. Each region is an array indexed by id, of 64-bit words unless marked u3
 from __future__ import annotations
 
 import mmap
+import sys
 
 REGION_BITS = 33  # 8 GB of address space each
 STAGGER = 4096 + 64
@@ -189,7 +190,8 @@ def pool_start(size_class: int) -> int:
     return POOL + size_class * REGION_STEP
 
 
-_MAP_NORESERVE = 0x4000 if not hasattr(mmap, "MAP_NORESERVE") else mmap.MAP_NORESERVE
+# Python names this flag only since 3.13. macOS reserves no memory for a mapping, even without the flag.
+_MAP_NORESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
 
 def reserve() -> mmap.mmap:

@@ -85,7 +85,7 @@ class _LocalFile:
             rest = rest[written:]
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        getattr(os, "fdatasync", os.fsync)(self._descriptor)  # macOS has no fdatasync
 
     def cut(self, position: int) -> None:
         os.ftruncate(self._descriptor, position)

@@ -135,6 +135,16 @@ def test_any_processor_has_its_code(triple: str, processor: str, kind: int) -> N
     assert all(name.encode() in code for name in kernels._ARGUMENTS)
 
 
+@pytest.mark.slow
+def test_macos_has_its_code() -> None:
+    binding.initialize_all_targets()
+    binding.initialize_all_asmprinters()
+    target = binding.Target.from_triple("arm64-apple-darwin").create_target_machine(codemodel="small")
+    code = kernels.emit(kernels.BITCODE.read_bytes(), target)
+    assert code[:4] == bytes.fromhex("cffaedfe")  # Mach-O
+    assert all(b"_" + name.encode() in code for name in kernels._ARGUMENTS)
+
+
 def test_the_file_is_made_from_these_sources() -> None:
     made = binding.parse_bitcode(kernels.BITCODE.read_bytes()).source_file
     assert made == generate.digest(), f"the compiled code has changed, make it anew:\n    {generate.COMMAND}"
