@@ -86,7 +86,7 @@ class KnownUsers:
             elif isinstance(outcome, DirectoryCheck):
                 outcome = gate.checked(outcome, await ask_directory(outcome.hook, request), now_ms)
             if isinstance(outcome, LoginRefused):
-                where = "HTTP" if request.listener else "the console"
+                where = "the HTTP server" if request.listener else "the console"
                 log.warning(
                     "%s refuses %r from %s: %s", where, request.user[:64], request.address, outcome.logged_reason
                 )

@@ -24,17 +24,17 @@ class Progress:
         self._rejected: list[tuple[int, str]] = []
         self.count = 0
 
-    async def add(self, packed: list[bytes]) -> None:
-        """Submit a batch, and wait until it fits the publish window and has sequence numbers."""
+    async def add(self, packed: list[bytes], key: str = "") -> Offer:
+        """Submit a batch, and wait until it has sequence numbers. Only a batch of one can have a replacing key."""
         channel = self._channel
         channel.check_open()
-        offer = Offer(packed, self._level, self._changed, self._valid_for_ms, time.time_ns() // 1000)
+        offer = Offer(packed, self._level, self._changed, self._valid_for_ms, time.time_ns() // 1000, key)
         self.count += len(packed)
         if channel.protocol.publishing.offer(offer):
             if not offer.settled:
                 self._unsettled += 1
             channel.flush_publications()
-            return
+            return offer
         self._unsettled += 1
         try:
             await self._wait(lambda: offer.first_sequence > 0)
@@ -42,6 +42,7 @@ class Progress:
             self._unsettled -= 1
             channel.withdraw(offer)
             raise
+        return offer
 
     async def settle(self) -> None:
         """Wait until every submitted batch is acknowledged, if an acknowledgement was requested."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 from cluster.client.channel import Channel
@@ -17,7 +17,7 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
 from cluster.client.progress import Progress, rejected
 from cluster.duration import Duration, seconds_of
-from cluster.errors import RefusedError
+from cluster.errors import RefusedError, RejectedError
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
     ACKNOWLEDGE_NONE,
@@ -229,6 +229,35 @@ class PublishingClient:
         await progress.settle()
         progress.raise_rejected()
         return progress.count
+
+    async def _publish_each(
+        self, publications: Sequence[Any], ack: Acknowledge, valid_for: Duration, keys: Sequence[str | RejectedError]
+    ) -> dict[int, str]:
+        """Like `publish_many`, but continue after an invalid publication. Return each rejection's reason by index.
+
+        `keys` is empty, or has each publication's replacing key or the error that rejects it.
+        """
+        progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
+        reasons: dict[int, str] = {}
+        packed: dict[int, bytes] = {}
+        for index, attributes in enumerate(publications):
+            try:
+                if keys and isinstance(error := keys[index], RejectedError):
+                    raise error
+                packed[index] = self._packer.pack(attributes)
+            except RejectedError as invalid:
+                reasons[index] = invalid.reason
+        indexes, offers, start = list(packed), [], 0
+        while start < len(indexes):
+            batch = indexes[start : start + (1 if keys else max(1, self._channel.protocol.publishing.window // 4))]
+            offers.append(
+                (batch, await progress.add([packed[one] for one in batch], str(keys[batch[0]] if keys else "")))
+            )
+            start += len(batch)
+        await progress.settle()
+        for batch, offer in offers:
+            reasons |= {batch[sequence - offer.first_sequence]: reason for sequence, reason in offer.rejected}
+        return reasons
 
 
 def _level(ack: str) -> int:
