@@ -100,7 +100,10 @@ class PublishingRights:
             raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
         if ORIGIN_CLUSTER in own and not self._carries and ORIGIN_CLUSTER not in self._set:
             raise NotPermittedError(f"permission: only a role with `carry: true` publishes {ORIGIN_CLUSTER}")
-        content = take_content(values) if is_mqtt or self._carries else None
+        is_derived = is_mqtt or self._carries
+        content = take_content(values) if is_derived or is_topic(values.get(_TOPIC)) else None
+        if content is not None and not is_derived:  # the attributes could contradict the payload
+            values = self._read_again(str(values[_TOPIC]), content, payloads)
         names = own if content is None else values
         if not is_mqtt and HIDDEN in "".join(names) and any(name.startswith(HIDDEN) for name in names):
             raise NotPermittedError("permission: names that begin with a null character are reserved for the broker")

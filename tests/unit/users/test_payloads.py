@@ -186,6 +186,14 @@ async def test_a_restricted_program_cannot_bring_a_payload_of_its_own(role):
 
 
 @conversation
+async def test_a_restricted_programs_payload_decides_its_attributes():
+    async with cluster(AIR) as (local, _), local.connect("a", user="a") as client:
+        await client.publish({"\0content": '1@{"kind":"air"}', "topic": "t"})
+        with pytest.raises(RejectedError, match="publishes only"):
+            await client.publish({"\0content": '1@{"kind":"noise"}', "kind": "air", "topic": "t"})
+
+
+@conversation
 async def test_a_publisher_cannot_forge_the_facts_of_a_rule():
     async with cluster(AIR) as (_, device):
         boss, sensor = await device("boss"), await device("a")
