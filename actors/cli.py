@@ -39,6 +39,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("status", "status", "Show the state of a running cluster."),
         CommandEntry("top", "top", "Watch a running cluster."),
         CommandEntry("web", "web", "Serve the live map and the console."),
+        CommandEntry("ngsi", "ngsi", "Serve the FIWARE NGSI-v2 API."),
         CommandEntry("scale", "scale", "Change the number of slices in a layer."),
         CommandEntry("replace", "scale", "Replace a slice with a new process."),
         CommandEntry("drain", "drain", "Move everything off a machine."),

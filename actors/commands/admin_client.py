@@ -34,6 +34,7 @@ __all__ = [
     "read_run_file",
     "read_status",
     "remove_run_file",
+    "run_file_of",
     "run_path",
     "write_run_file",
 ]
@@ -105,10 +106,11 @@ def open_admin(config: Config) -> Admin:
 
     The client logs no warnings, because commands print their own. Raises KittiwakeError if the cluster is not running.
     """
-    return admin_of(_run_of(config), warns=False, config=config)
+    return admin_of(run_file_of(config), warns=False, config=config)
 
 
-def _run_of(config: Config) -> RunFile:
+def run_file_of(config: Config) -> RunFile:
+    """Return the run file of the running cluster, from the store if need be. Blocking; raises KittiwakeError."""
     if not config.is_detached:
         return read_run_file(config)
     with contextlib.suppress(KittiwakeError):

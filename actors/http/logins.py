@@ -19,6 +19,7 @@ from cluster.loopback import is_loopback
 from cluster.messages import HTTP_LISTENER
 from cluster.users.gate import LoginRefused, LoginRequest
 from cluster.users.permission import Permission
+from cluster.wire.mqtt_state import GuestLogin
 
 USERS_AGE_S = 0.5
 """How long a change of the users may go unnoticed. Looking for one at every request would cost a system call each."""
@@ -31,6 +32,8 @@ class Caller(NamedTuple):
 
     request: LoginRequest
     permission: Permission
+    guest: GuestLogin | None = None
+    """The role that a token or the authentication hook granted."""
 
     def client_options(self, name: str) -> dict[str, str | None]:
         """Return the arguments with which `local_client` connects as this caller, under the client id `USER/name`."""
@@ -64,7 +67,7 @@ class Logins:
         outcome = await self._users.log_in(gate, request)
         if isinstance(outcome, LoginRefused):
             raise RefusedError(outcome.reason, code=outcome.code)
-        return Caller(request, outcome.permission)
+        return Caller(request, outcome.permission, outcome.guest)
 
 
 def _is_local(address: str) -> bool:

@@ -11,17 +11,20 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from actors.commands.admin_client import read_status
+from actors.commands.admin_client import read_status, run_file_of
 from actors.listener.certificate_files import certificates_in, hosts_of
 from actors.startup.run_files import read_run_file
 from actors.storage.shared_store import cached_document
 from actors.storage.stored_users import WEB_SECRET, users_reader
 from cluster.client import Client, Connector, connect
 from cluster.client.address import parse_address
+from cluster.client.credentials import Password
 from cluster.client.tls import ALPN, TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.loopback import is_loopback
+from cluster.users.names import INTERNAL_USER
+from cluster.users.secrets import internal_secret
 from cluster.wire.proxy_header import NO_ADDRESS, is_listed
 
 CONNECT_S = 5.0
@@ -81,7 +84,7 @@ def local_client(
     config: Config,
     *,
     user: str | None = None,
-    password: str | None = None,
+    password: Password | None = None,
     client_id: str | None = None,
     **options: Any,
 ) -> Client:
@@ -124,6 +127,15 @@ def local_client(
         resolve=connector_to,
         **{"connect_timeout_s": CONNECT_S, **options},
     )
+
+
+def internal_client(config: Config, name: str, **options: Any) -> Client:
+    """Like `local_client`, but log in as the cluster's own user, with the client id `kittiwake/NAME`."""
+
+    def secret() -> str:  # read for each connection, because it changes when the cluster restarts
+        return internal_secret(bytes.fromhex(run_file_of(config).secret))
+
+    return local_client(config, user=INTERNAL_USER, password=secret, client_id=f"{INTERNAL_USER}/{name}", **options)
 
 
 async def _any_address(config: Config) -> str:

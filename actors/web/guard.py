@@ -15,6 +15,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from cluster.config import WebSettings
+from cluster.config.ngsi import NgsiSettings
 
 REFUSALS_LOGGED_MAX = 100
 """Maximum number of distinct refusals logged, so that visitors cannot flood the log."""
@@ -22,12 +23,16 @@ REFUSALS_LOGGED_MAX = 100
 log = logging.getLogger("kittiwake.web")
 
 
-def install(app: web.Application, settings: WebSettings) -> None:
-    """Check the `Host` and `Origin` of each request, and add the security headers to each response."""
+def install(app: web.Application, settings: WebSettings | NgsiSettings, section: str = "web") -> None:
+    """Check the `Host` and `Origin` of each request, and add the security headers to each response.
+
+    `section` is the name of the settings in the configuration.
+    """
     names = {name.lower() for name in settings.names}
     hosts = {"localhost", settings.host.lower(), *names}
-    city_policy = _content_security_policy(settings.tiles, settings.embed)
-    other_policy = _content_security_policy(None, [])
+    city_policy = other_policy = _content_security_policy(None, [])
+    if isinstance(settings, WebSettings):
+        city_policy = _content_security_policy(settings.tiles, settings.embed)
     logged: set[str] = set()
 
     def refusal(reason: str, hint: str = "") -> web.HTTPForbidden:
@@ -41,11 +46,11 @@ def install(app: web.Application, settings: WebSettings) -> None:
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
         host = _host_name(f"//{request.host}")
         if host not in hosts and _ip_address(host) is None:
-            raise refusal(f"this page is not served under the name {host[:256]!r}; web.names lists its names")
+            raise refusal(f"this page is not served under the name {host[:256]!r}; {section}.names lists its names")
         origin = request.headers.get("Origin")
         if origin is not None and origin.partition("://")[2] != request.host and _host_name(origin) not in names:
             raise refusal(
-                f"requests from the site {origin[:256]!r} are refused: it is not in web.names",
+                f"requests from the site {origin[:256]!r} are refused: it is not in {section}.names",
                 "; if that is this page behind a proxy, add the name and let the proxy pass the Host header on",
             )
         return await handler(request)
@@ -59,7 +64,7 @@ def install(app: web.Application, settings: WebSettings) -> None:
     app.on_response_prepare.append(add_headers)
 
 
-def visitor_address(request: web.Request, settings: WebSettings) -> str:
+def visitor_address(request: web.Request, settings: WebSettings | NgsiSettings) -> str:
     """Return the visitor's IP address, for rate limiting.
 
     Behind trusted proxies, this is the last address in `X-Forwarded-For` that is not such a proxy. An IPv6 address is

@@ -11,6 +11,7 @@ from actors.startup.run_files import running_at
 from actors.web.about import About
 from cluster.client.address import join_address
 from cluster.config import Config, WebSettings
+from cluster.config.ngsi import NgsiSettings
 from cluster.errors import KittiwakeError
 
 USUAL_PORT = 7380
@@ -31,8 +32,8 @@ def check_files(config: Config) -> None:
         read_certificate(config.web.tls, "web.tls")
 
 
-def listen(settings: WebSettings) -> socket.socket:
-    """Return a socket listening on `web.host` and `web.port`. Raises KittiwakeError if that fails."""
+def listen(settings: WebSettings | NgsiSettings) -> socket.socket:
+    """Return a socket listening on the host and port in the settings. Raises KittiwakeError if that fails."""
     family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
     if settings.port is None:
         with contextlib.suppress(OSError):
@@ -42,7 +43,8 @@ def listen(settings: WebSettings) -> socket.socket:
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else "no such host"
         address = join_address(settings.host, settings.port or USUAL_PORT)
-        raise KittiwakeError(f"the web page cannot listen on {address} (web.host, web.port): {reason}") from error
+        server, key = ("the web page", "web") if isinstance(settings, WebSettings) else ("the NGSI server", "ngsi")
+        raise KittiwakeError(f"{server} cannot listen on {address} ({key}.host, {key}.port): {reason}") from error
 
 
 def page_url(config: Config, listener: socket.socket, machine: str | None = None) -> str:

@@ -4,6 +4,7 @@ sections    the whole configuration, and the sections that have no file of their
 listeners   the settings of the client ports and of MQTT
 machines    the settings of Ray, the lanes and the store
 web         the settings of the web interface
+ngsi        the settings of the NGSI-v2 API
 base        the base class of all sections
 documents   convert any YAML file to typed settings, with readable errors
 checks      find settings that contradict each other

@@ -80,12 +80,18 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
             f"{config.web.host} is open to others and there is no TLS: set web.tls, "
             "or set web.insecure: no-tls behind a proxy that terminates TLS",
         )
-    for key, proxies in (("web.proxies", config.web.proxies), ("client_port.proxies", config.client_port.proxies)):
-        for proxy in proxies:
+    if guarded and not is_loopback(config.ngsi.host) and config.ngsi.tls is None and config.ngsi.insecure is None:
+        yield (
+            "ngsi.host",
+            f"{config.ngsi.host} is open to others and there is no TLS: set ngsi.tls, "
+            "or set ngsi.insecure: no-tls behind a proxy that terminates TLS",
+        )
+    for section in ("web", "ngsi", "client_port"):
+        for proxy in getattr(config, section).proxies:
             try:
                 ipaddress.ip_network(proxy, strict=False)
             except ValueError:
-                yield (key, f"{proxy!r} is not an IP address or network, such as 10.0.0.0/8")
+                yield (f"{section}.proxies", f"{proxy!r} is not an IP address or network, such as 10.0.0.0/8")
     if config.flow.publish_floor_bytes > config.flow.publish_window_bytes:
         yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
     if config.durable.expires_s > config.durable.expires_s_max:

@@ -108,9 +108,10 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     config = msgspec.structs.replace(
         config, autoscaler=from_folder(config.autoscaler), users=from_folder(config.users), client_port=port, web=web
     )
+    ngsi = msgspec.structs.replace(config.ngsi, tls=tls_from_folder(config.ngsi.tls), ca=from_folder(config.ngsi.ca))
     lanes = msgspec.structs.replace(config.lanes, tls=tls_from_folder(config.lanes.tls))
     store = msgspec.structs.replace(config.store, password_file=from_folder(config.store.password_file))
-    config = msgspec.structs.replace(config, lanes=lanes, store=store)
+    config = msgspec.structs.replace(config, lanes=lanes, store=store, ngsi=ngsi)
     output = msgspec.structs.replace(config.output, credentials_file=from_folder(config.output.credentials_file))
     config = msgspec.structs.replace(config, output=output)
     listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]

@@ -24,6 +24,7 @@ from cluster.config.listeners import (
     TlsFiles,
 )
 from cluster.config.machines import LaneSettings, RaySettings, StoreSettings
+from cluster.config.ngsi import NgsiSettings
 from cluster.config.web import WebSettings
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.loopback import is_loopback
@@ -412,6 +413,7 @@ class Config(Settings, frozen=True):
     conditions: dict[str, str | ChainedCondition] = {}
     lanes: LaneSettings = LaneSettings()
     store: StoreSettings = StoreSettings()
+    ngsi: NgsiSettings = NgsiSettings()
 
     @property
     def mqtt_listeners(self) -> dict[str, MqttListener]:

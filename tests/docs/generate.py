@@ -216,7 +216,7 @@ PAGES = {
 
 TOPICS = {
     "reference/commands.md": (
-        Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|config|completion)"),
+        Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|ngsi|config|completion)"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
         Topic("store", "Stored state", "kittiwake store"),
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
@@ -230,7 +230,7 @@ TOPICS = {
         Topic("cluster", "Cluster settings", "Top level|layers|ray|store|lanes.*|flow|timing|transitions|metrics"),
         Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
         Topic("storage", "Storage settings", "durable|valid|output"),
-        Topic("web", "Web settings", "web"),
+        Topic("web", "Web settings", "web|ngsi"),
     ),
     "reference/policies.md": (
         Topic("general", "General policy keys", "Top level|`(metadata|slo|cost|forecast|transition|guards|fallback)"),

@@ -1,0 +1,57 @@
+"""`kittiwake ngsi`: serves the FIWARE NGSI-v2 API."""
+
+from __future__ import annotations
+
+import logging
+
+import click
+from msgspec.structs import replace
+
+from actors.commands.choosing import chosen_config
+from actors.commands.failures import Interrupted
+from actors.commands.options import cluster_option
+from actors.commands.running import run
+
+
+@click.command(short_help="Serve the FIWARE NGSI-v2 API.")
+@cluster_option
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    metavar="PORT",
+    help="HTTP port; overrides ngsi.port. 0 picks a free port.",
+)
+@click.option(
+    "--allow",
+    multiple=True,
+    metavar="URL",
+    help="Let subscriptions notify this URL and the paths below it, in addition to ngsi.endpoints. Repeatable.",
+)
+def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...]) -> None:
+    """Serve NGSI-v2 for a running cluster until SIGINT (Ctrl-C) or SIGTERM, and print its address.
+
+    Entities, subscriptions and pending notifications are stored in the cluster. Run one server per cluster: a second
+    one takes over, and the first exits. The settings are in the `ngsi` section of the configuration.
+
+    \b
+    kittiwake ngsi
+    kittiwake ngsi --allow http://localhost:8668/v2/notify
+    """
+    from actors.listener.open_files import allow_open_files
+    from actors.ngsi.server import serving
+
+    config = chosen_config(config_path)
+    settings = replace(config.ngsi, endpoints=[*config.ngsi.endpoints, *allow])
+    config = replace(config, ngsi=settings if port is None else replace(settings, port=port))
+
+    async def serve() -> None:
+        async with serving(config) as server:
+            click.echo(server.url)
+            await server.maintain()
+
+    logging.basicConfig(format="kittiwake ngsi: %(message)s")
+    allow_open_files()
+    try:
+        run(lambda _: serve(), fast=True)
+    except Interrupted:
+        click.echo("kittiwake: down", err=True)

@@ -1,0 +1,180 @@
+"""Delivers the notifications of one endpoint from a durable session: at least once, and in order for each entity.
+
+Each queue has its own session, task and connections, and never slows a publisher. A dead endpoint therefore delays
+neither updates nor other endpoints.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
+
+from actors.ngsi.storage import Storage
+from actors.sinks.consumer import (
+    MAX_DELIVER,
+    Consumer,
+    DeliveryError,
+    Destination,
+    DestinationGoneError,
+    Progress,
+    UndeliverableError,
+)
+from actors.sinks.sender import TIMEOUT_S, WebhookSender
+from actors.sinks.urls import AllowedUrls
+from cluster.client import Client, Notification
+from cluster.config import Config
+from cluster.errors import ConfigError, KittiwakeError
+from cluster.ngsi.changes import Change
+from cluster.ngsi.entity import Entity
+from cluster.ngsi.notification import notification_request
+from cluster.ngsi.publication import CHANGE, NOTIFY, decode_change, notified_ids, queue_filter
+from cluster.ngsi.triggers import Trigger, Triggers
+
+RECEIVE_WINDOW: Final = 256
+RECONNECT_S: Final = 1.0
+LONGEST_TIMEOUT_S: Final = 1800.0
+
+
+class Subscriptions(Protocol):
+    """What a queue needs from the holder of the subscriptions."""
+
+    config: Config
+    storage: Storage
+    allowed: AllowedUrls
+    triggers: Triggers
+
+    def may_receive(self, trigger: Trigger, entity: Entity) -> bool: ...
+
+    async def deactivate(self, trigger: Trigger, reason: str) -> None: ...
+
+
+class Queue(Destination):
+    """A durable session, and the task that sends its notifications to the current URLs of their subscriptions."""
+
+    def __init__(self, name: str, subscriptions: Subscriptions) -> None:
+        self.give_up_s = subscriptions.config.ngsi.give_up_s
+        self._name = name
+        self._subscriptions = subscriptions
+        self._sender = WebhookSender(LONGEST_TIMEOUT_S, ca=subscriptions.config.ngsi.ca)
+        self._progress = Progress()
+        self._client: Client | None = None
+        self._consumer: Consumer | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._sent: dict[object, tuple[int, dict[str, str]]] = {}
+        """For each entity with a failing notification: its position, and the finished subscriptions with any error."""
+
+    @property
+    def lost(self) -> int:
+        """The number of notifications that became dead letters or were dropped, since the server started."""
+        if self._consumer is not None:
+            self._consumer.refresh()
+        return self._progress.dropped + self._progress.dead_letters
+
+    async def open(self) -> None:
+        """Create or resume the session, and start sending. Raises KittiwakeError."""
+        await self._connect()
+        self._task = asyncio.create_task(self._run())
+
+    def retry_now(self) -> None:
+        """End the backoff after a failure, by reconnecting. The broker then redelivers the waiting notifications."""
+        if self._progress.state == "retrying" and self._task is not None and self._consumer is not None:
+            self._task.cancel()
+            self._task = asyncio.create_task(self._run(after=self._task))
+
+    async def close(self, *, delete: bool = False) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+        if self._client is not None:
+            await self._client.close(end_session=delete)
+        await self._sender.close()
+
+    async def _connect(self) -> None:
+        if self._client is not None:
+            await self._client.close()
+        self._client = client = self._subscriptions.storage.connect(
+            f"/queue-{self._name}",
+            durable=True,
+            manual_ack=True,
+            max_deliver=MAX_DELIVER,
+            expires=self._subscriptions.config.durable.expires_s_max,
+            receive_window=RECEIVE_WINDOW,
+        )
+        await client
+        if not client.held:
+            # With `since`, a full queue continues from the matched output instead of dropping notifications.
+            past = "" if self._subscriptions.config.output.path is None else " since now partial"
+            await client.subscribe(queue_filter(self._name) + past, policy="drop_oldest")
+        self._consumer = Consumer(f"queue {self._name}", client, self, self._progress)
+
+    async def _run(self, after: asyncio.Task[None] | None = None) -> None:
+        if after is not None:
+            await asyncio.wait([after])
+        while True:
+            try:
+                if self._consumer is None:
+                    await self._connect()
+                assert self._consumer is not None
+                try:
+                    await self._consumer.run()
+                finally:
+                    self._consumer.refresh()
+                    self._consumer = None
+            except KittiwakeError as error:
+                self._progress.record_failure(f"queue {self._name}", error)
+            await asyncio.sleep(RECONNECT_S)
+
+    def order_key(self, notification: Notification) -> object:
+        return notification.attributes.get("id")
+
+    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
+        """Send a change to each subscription that it triggered. A retry skips the subscriptions that are finished."""
+        (notification,) = batch
+        attributes, key, subscriptions = notification.attributes, self.order_key(notification), self._subscriptions
+        if notification.publisher != subscriptions.storage.writer.client_id:
+            return {notification.position: f"{notification.publisher} is not the NGSI server"}
+        change = decode_change(str(attributes[CHANGE]))
+        position, finished = self._sent.pop(key, (0, {}))
+        finished = finished if position == notification.position else {}
+        for id in notified_ids(str(attributes[NOTIFY]), self._name):
+            trigger = subscriptions.triggers.by_id.get(id)
+            if id in finished or trigger is None or not subscriptions.may_receive(trigger, change.entity):
+                continue
+            try:
+                await self._send(trigger, change)
+                finished[id] = ""
+            except UndeliverableError as error:
+                finished[id] = f"subscription {id}: {error}"
+            except DeliveryError:
+                self._sent[key] = notification.position, finished
+                raise
+        reason = "; ".join(filter(None, finished.values()))
+        return {notification.position: reason} if reason else {}
+
+    async def _send(self, trigger: Trigger, change: Change) -> None:
+        subscriptions, notify = self._subscriptions, trigger.subscription.definition.notification
+        trigger.statistics.record_attempt(subscriptions.storage.now_us())
+        try:
+            status = await self._post(trigger, change)
+        except DeliveryError as error:
+            failures = trigger.statistics.record_failure(str(error), subscriptions.storage.now_us())
+            is_gone = isinstance(error, DestinationGoneError)
+            if is_gone or failures > (notify.max_fails_limit or failures):
+                await subscriptions.deactivate(trigger, f"{failures} failures in a row; the last: {error}")
+            if is_gone:  # the consumer would pause the whole queue
+                raise UndeliverableError(str(error)) from error
+            raise
+        trigger.statistics.record_success(status, subscriptions.storage.now_us())
+
+    async def _post(self, trigger: Trigger, change: Change) -> int:
+        request = notification_request(trigger.subscription, change)
+        timeout_s = (trigger.subscription.definition.notification.endpoint.timeout or 0) / 1000 or TIMEOUT_S
+        try:
+            url = self._subscriptions.allowed.check(request.url)
+            async with asyncio.timeout(timeout_s):
+                return await self._sender.post(url, request.body, request.headers, request.method)
+        except TimeoutError:
+            raise DeliveryError(f"{url.host}:{url.port}: no response within {timeout_s:g} s") from None
+        except (ConfigError, ValueError) as error:  # aiohttp raises ValueError for a request that it cannot send
+            raise UndeliverableError(str(error)) from error

@@ -1,0 +1,99 @@
+"""Stores the NGSI server's records in the cluster, as retained publications with replacing keys.
+
+Replacing keys have no compare-and-set, so one server must be the only writer. Its client has a fixed id and a durable
+session: a second server takes the session over, which ends the first. A server that was disconnected at that moment
+would return with outdated entities. Each server therefore stores a random token when it starts, and checks after every
+reconnection that the token is still its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any, Final
+
+from cluster.client import Client
+from cluster.errors import ConnectionLostError, KittiwakeError, RejectedError
+from cluster.ngsi.errors import NgsiError
+
+Connect = Callable[..., Client]
+"""Returns a client, given a suffix for its client id and further arguments of `Client`."""
+
+WRITER: Final = "ngsi.writer"
+"""The attribute that holds the token of the running server."""
+
+log = logging.getLogger("kittiwake")
+
+
+class SupersededError(KittiwakeError):
+    """The cluster's records are no longer the ones that this server loaded."""
+
+
+class Storage:
+    """Reads and writes the records. `open_storage` creates it."""
+
+    def __init__(self, connect: Connect, writer: Client) -> None:
+        self.connect = connect
+        self.writer = writer
+        self.token = secrets.token_hex(8)
+        self._verified = writer.reconnections
+        self._verifying = asyncio.Lock()
+        self._last_us = 0
+
+    def now_us(self) -> int:
+        """Return the Unix time. It increases with every call, so that it also orders the records."""
+        self._last_us = max(self._last_us + 1, time.time_ns() // 1000)
+        return self._last_us
+
+    async def load(self, attribute: str) -> list[str]:
+        """Return the value of `attribute` in each record that has it. Other clients' publications are ignored."""
+        while True:
+            async with self.connect(f"/load-{secrets.token_hex(4)}") as client:
+                found = await (await client.subscribe(f"{attribute} is string", initial="valid")).caught_up()
+                if not client.reconnections:  # otherwise a record may have been missed or repeated
+                    break
+        own = [str(one.attributes[attribute]) for one in found if one.publisher == self.writer.client_id]
+        if len(own) < len(found):
+            log.warning("ignoring %d publications with %s from other clients", len(found) - len(own), attribute)
+        return own
+
+    async def verify(self) -> None:
+        """Check that this server is still the writer. Raises SupersededError, or ConnectionLostError."""
+        if self.writer.closed:
+            try:
+                await self.writer
+            except ConnectionLostError as error:
+                if error.code == "taken_over":
+                    raise SupersededError("another `kittiwake ngsi` has taken over") from error
+                raise
+        while self._verified != self.writer.reconnections:
+            async with self._verifying:
+                count = self.writer.reconnections
+                if self._verified != count and await self.load(WRITER) != [self.token]:
+                    raise SupersededError("the cluster's data were reset or changed by another server; start again")
+                self._verified = count
+
+    async def put(self, key: str, attributes: Mapping[str, Any], valid_for: float = math.inf) -> None:
+        """Store a record, and return when it is on disk and in the queues of its subscribers."""
+        try:
+            await self.writer.publish(attributes, key=key, valid_for=valid_for)
+        except RejectedError as error:
+            code = "RequestEntityTooLarge" if error.sequence is None else "ServiceUnavailable"
+            raise NgsiError(f"the cluster cannot store this: {error.reason}", code) from error
+
+    async def delete(self, key: str) -> None:
+        await self.writer.unpublish(key=key)
+
+
+@contextlib.asynccontextmanager
+async def open_storage(connect: Connect) -> AsyncIterator[Storage]:
+    """Become the only writer. The token follows the predecessor's last publications, so a later load sees those."""
+    async with connect("", durable=True) as writer:
+        storage = Storage(connect, writer)
+        await storage.put("ngsi#writer", {WRITER: storage.token})
+        yield storage

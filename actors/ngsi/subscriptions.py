@@ -1,0 +1,225 @@
+"""Holds the NGSI subscriptions, stores them in the cluster, and assigns them to queues.
+
+Subscriptions with the same owner, service and endpoint share a queue, because each queue is a durable session and a
+connection point has only a limited number of those. A queue is opened before its first subscription takes effect, and
+is deleted with its last one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from actors.http.logins import Caller
+from actors.ngsi.queue import Queue
+from actors.ngsi.storage import Storage
+from actors.sinks.urls import AllowedUrls
+from cluster.config import Config
+from cluster.errors import ConfigError, KittiwakeError
+from cluster.ngsi.changes import Change
+from cluster.ngsi.entity import Entity
+from cluster.ngsi.errors import NgsiError
+from cluster.ngsi.notification import example_url
+from cluster.ngsi.publication import SUBSCRIPTION, may_read
+from cluster.ngsi.subscription import Subscription, parse_definition
+from cluster.ngsi.syntax import date_at
+from cluster.ngsi.triggers import Trigger, Triggers
+from cluster.users.gate import Gate
+from cluster.users.permission import Permission
+
+log = logging.getLogger("kittiwake")
+
+
+class Subscriptions:
+    """The subscriptions of all services.
+
+    Args:
+        gate: Provides the current permissions of the subscriptions' owners.
+    """
+
+    def __init__(self, config: Config, storage: Storage, gate: Gate) -> None:
+        self.config = config
+        self.storage = storage
+        self.allowed = AllowedUrls(config.ngsi.endpoints)
+        self.triggers = Triggers()
+        self._gate = gate
+        self._queues: dict[str, Queue] = {}
+        self._deactivated: list[Trigger] = []
+        self._changing = asyncio.Lock()
+
+    async def load(self) -> None:
+        stored = [msgspec.json.decode(text, type=Subscription) for text in await self.storage.load(SUBSCRIPTION)]
+        for subscription in sorted(stored, key=lambda one: one.created_us):
+            self.triggers.put(Trigger(subscription))
+        self._queues = {name: Queue(name, self) for one in stored for name in one.queues}
+        await asyncio.gather(*(queue.open() for queue in self._queues.values()))
+
+    async def close(self) -> None:
+        await asyncio.gather(*(queue.close() for queue in self._queues.values()))
+
+    def visible(self, permission: Permission, service: str) -> list[Trigger]:
+        """Return the subscriptions of a service that the user may see and change, oldest first."""
+        return [one for one in self.triggers.by_id.values() if _is_visible(one.subscription, permission, service)]
+
+    def get(self, permission: Permission, service: str, id: str) -> Trigger:
+        trigger = self.triggers.by_id.get(id)
+        if trigger is None or not _is_visible(trigger.subscription, permission, service):
+            raise NgsiError(f"there is no subscription {id[:64]!r} in this service", "NotFound")
+        return trigger
+
+    def shown(self, trigger: Trigger) -> dict[str, Any]:
+        """Return a subscription with its statistics, as the API shows it."""
+        shown = trigger.subscription.shown(date_at(self.storage.now_us()))
+        shown["notification"] |= trigger.statistics.fields
+        if lost := sum(self._queues[name].lost for name in trigger.subscription.queues):
+            shown["notification"]["lost"] = lost
+        return shown
+
+    async def create(self, caller: Caller, service: str, paths: tuple[str, ...], body: object) -> str:
+        """Create a subscription, and return its id."""
+        permission, definition = caller.permission, parse_definition(body)
+        if permission.receives == "none":
+            raise NgsiError("permission: this user receives nothing", "Forbidden")
+        async with self._changing:
+            most = permission.limits.subscriptions
+            if most is not None and len(self._owned(permission.user)) >= most:
+                raise NgsiError(f"this user has {most} subscriptions, the role's limit", "NoResourcesAvailable")
+            id, now_us = secrets.token_hex(12), self.storage.now_us()
+            await self._put(Subscription(id, service, paths, permission.user, caller.guest, now_us, definition), None)
+        return id
+
+    async def update(self, permission: Permission, service: str, id: str, body: object) -> None:
+        async with self._changing:
+            former = self.get(permission, service, id)
+            definition = former.subscription.definition
+            if not former.is_active:
+                definition = replace(definition, status="inactive")
+            await self._put(replace(former.subscription, definition=parse_definition(body, definition)), former)
+            for name in former.subscription.queues:
+                self._queues[name].retry_now()
+
+    async def delete(self, permission: Permission, service: str, id: str) -> None:
+        """Delete a subscription. Its queued notifications are not sent."""
+        async with self._changing:
+            subscription = self.get(permission, service, id).subscription
+            await self.storage.verify()
+            await self.storage.delete(_key(subscription))
+            self.triggers.remove(id)
+            await self._delete_unused(subscription)
+
+    async def _put(self, subscription: Subscription, former: Trigger | None) -> None:
+        try:
+            self.allowed.check(example_url(subscription.definition.notification.endpoint))
+        except ConfigError as error:
+            raise NgsiError(f"notification URL: {error}; see the setting ngsi.endpoints") from None
+        trigger = Trigger(subscription, former)
+        self.triggers.check_capacity(trigger)
+        await self.storage.verify()
+        name = self._queue_for(subscription)
+        trigger.subscription = replace(subscription, queues=tuple(dict.fromkeys((name, *subscription.queues))))
+        try:
+            if name not in self._queues:
+                await self._open_queue(name, subscription)
+            await self._store(trigger.subscription)
+            self.triggers.put(trigger)
+        except NgsiError:
+            await self._delete_unused(trigger.subscription)
+            raise
+
+    def _queue_for(self, subscription: Subscription) -> str:
+        """Return the queue for new notifications. A subscription that has a queue to itself keeps it, and its order."""
+        endpoint = subscription.definition.notification.endpoint
+        others = [one for one in self._owned(subscription.owner) if one.id != subscription.id]
+        if subscription.queues and all(one.queues[0] != subscription.queues[0] for one in others):
+            return subscription.queues[0]
+        alike = (
+            one.queues[0]
+            for one in others
+            if one.service == subscription.service and one.definition.notification.endpoint == endpoint
+        )
+        return next(alike, secrets.token_hex(6))
+
+    async def _open_queue(self, name: str, subscription: Subscription) -> None:
+        permission = self._gate.permission(subscription.owner, subscription.guest)
+        most = None if permission is None else permission.limits.durable_sessions
+        if most is not None and len({queue for one in self._owned(subscription.owner) for queue in one.queues}) >= most:
+            raise NgsiError(f"this user has {most} endpoints, the role's durable_sessions", "NoResourcesAvailable")
+        self._queues[name] = Queue(name, self)
+        try:
+            await self._queues[name].open()
+        except KittiwakeError as error:
+            raise NgsiError(f"no queue can be opened for this endpoint: {error}", "ServiceUnavailable") from error
+
+    async def _delete_unused(self, subscription: Subscription) -> None:
+        used = {name for one in self._owned(subscription.owner) for name in one.queues}
+        for name in (self._queues.keys() & subscription.queues) - used:
+            await self._queues.pop(name).close(delete=True)
+
+    async def _store(self, subscription: Subscription) -> None:
+        await self.storage.put(_key(subscription), {SUBSCRIPTION: msgspec.json.encode(subscription).decode()})
+
+    def _owned(self, user: str) -> list[Subscription]:
+        return [one.subscription for one in self.triggers.by_id.values() if one.subscription.owner == user]
+
+    def may_receive(self, trigger: Trigger, entity: Entity) -> bool:
+        """Return whether the subscription's owner may read the entity now."""
+        subscription = trigger.subscription
+        permission = self._gate.permission(subscription.owner, subscription.guest)
+        if permission is None:
+            trigger.statistics.record_failure("the subscription's owner can no longer log in", self.storage.now_us())
+        return permission is not None and may_read(permission, entity)
+
+    @contextlib.contextmanager
+    def triggered(self, change: Change, before: Entity, now_us: int) -> Iterator[tuple[Change, list[Subscription]]]:
+        """Provide the change to publish, and the subscriptions that it triggers. They are rearmed if the block fails.
+
+        The previous values stay in the change only if a subscription asks for them, and may read the former entity.
+        """
+        due = [one for one in self.triggers.due(change, now_us) if self.may_receive(one, change.entity)]
+        asking = [one for one in due if "previousValue" in one.subscription.definition.notification.metadata]
+        if not asking or not all(self.may_receive(one, before) for one in asking):
+            change = replace(change, previous={})
+        fired_us = [one.fired_us for one in due]
+        for trigger in due:
+            trigger.fire(now_us)
+        try:
+            yield change, [one.subscription for one in due]
+        except NgsiError:
+            for trigger, earlier_us in zip(due, fired_us, strict=True):
+                trigger.fired_us, trigger.is_active = earlier_us, True
+            raise
+        self._deactivated += [one for one in due if not one.is_active]
+
+    async def deactivate(self, trigger: Trigger, reason: str) -> None:
+        if trigger.is_active:
+            log.warning("subscription %s is now inactive: %s", trigger.subscription.id, reason)
+            trigger.is_active = False
+            self._deactivated.append(trigger)
+            await asyncio.shield(self.store_deactivated())
+
+    async def store_deactivated(self) -> None:
+        """Store the status of the subscriptions that have become inactive on their own."""
+        while self._deactivated:
+            trigger = self._deactivated.pop()
+            async with self._changing:
+                former = trigger.subscription
+                if self.triggers.by_id.get(former.id) is trigger:
+                    trigger.subscription = replace(former, definition=replace(former.definition, status="inactive"))
+                    await self._store(trigger.subscription)
+
+
+def _key(subscription: Subscription) -> str:
+    return f"ngsi#subscription#{subscription.id}"
+
+
+def _is_visible(subscription: Subscription, permission: Permission, service: str) -> bool:
+    """Users see their own subscriptions. A user who may publish and receive everything sees all."""
+    is_operator = permission.unrestricted_publish and permission.unrestricted_receive
+    return subscription.service == service and (is_operator or subscription.owner == permission.user)

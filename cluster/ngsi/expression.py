@@ -1,0 +1,167 @@
+"""The Simple Query Language of NGSI-v2: `q` tests attribute values, and `mq` tests metadata.
+
+It is evaluated on entities rather than translated to a filter, because it differs from filters in ways that depend on
+the data: a comparison with an array tests each element, `!=` is true for a value of another type, and dates are
+compared as times.
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+import re2
+
+from cluster.ngsi.entity import DATE_TYPES, Attribute, Entity, Metadata
+from cluster.ngsi.errors import NgsiError
+from cluster.ngsi.syntax import FORBIDDEN, identifier, normal_date
+
+TEXT_CHARACTERS: Final = 8192
+STATEMENTS_MAX: Final = 64
+PATTERN_BYTES: Final = 256 << 10
+"""The memory that one compiled regular expression may use."""
+
+_STATEMENT: Final = re.compile(r"((?:'[^']*'|[^'=!<>~])*)(==|!=|>=|<=|~=|>|<)(.*)", re.DOTALL)
+_COLON_STATEMENT: Final = re.compile(r"((?:'[^']*'|[^':])*)(:)(.*)", re.DOTALL)
+_NUMBER: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?", re.ASCII)
+_ORDER: Final = {">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le}
+_KINDS: Final = {int: "number", float: "number", str: "string", bool: "bool", type(None): "null"}
+_WORDS: Final = {"true": True, "false": False, "null": None}
+
+Test = Callable[[str, Any], bool]
+"""Tests a value, given its kind: one of `_KINDS`, or "date"."""
+
+
+class Statement(NamedTuple):
+    """One condition of an expression. Without `test`, it checks that the path exists."""
+
+    attribute: str
+    metadata: str | None
+    path: list[str]
+    test: Test | None
+    negated: bool
+
+    def matches(self, entity: Entity) -> bool:
+        attribute = entity.builtin(self.attribute) or entity.attributes.get(self.attribute)
+        target: Attribute | Metadata | None = attribute
+        if attribute is not None and self.metadata is not None:
+            target = attribute.builtin(self.metadata) or attribute.metadata.get(self.metadata)
+        value = ... if target is None else target.value
+        for key in self.path:
+            value = value.get(key, ...) if isinstance(value, dict) else ...
+        if self.test is None:
+            return (value is ...) == self.negated
+        if target is None or value is ...:
+            return False
+        if target.type in DATE_TYPES and value is not None:
+            return self.test("date", value) != self.negated
+        items = value if isinstance(value, list) else (value,)
+        return any(type(item) in _KINDS and self.test(_KINDS[type(item)], item) for item in items) != self.negated
+
+
+def parse_statements(text: str, parameter: str) -> list[Statement]:
+    """Parse the value of the parameter `q` or `mq`. An entity must match all of the statements."""
+    if len(text) > TEXT_CHARACTERS or len(parts := _split(text.removesuffix(";"), ";")) > STATEMENTS_MAX:
+        raise NgsiError(f"{parameter} may have at most {TEXT_CHARACTERS} characters and {STATEMENTS_MAX} statements")
+    statements = []
+    for part in parts:
+        try:
+            statements.append(_statement(part.strip(), is_metadata=parameter == "mq"))
+        except NgsiError as error:
+            raise NgsiError(f"invalid {parameter} at {part[:64]!r}: {error}") from None
+    return statements
+
+
+@lru_cache(maxsize=256)
+def pattern(text: str) -> Callable[[str], object]:
+    """Compile a regular expression, and return a function that searches a string for it in linear time."""
+    if text == ".*":
+        return lambda _: True
+    options = re2.Options()
+    options.log_errors, options.max_mem, options.never_capture = False, PATTERN_BYTES, True
+    if not 0 < len(text) <= TEXT_CHARACTERS:
+        raise NgsiError(f"a regular expression must have 1 to {TEXT_CHARACTERS} characters")
+    try:
+        search: Callable[[str], object] = re2.compile(text, options).search
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error
+        raise NgsiError(f"{text[:64]!r} is not a regular expression in RE2 syntax: {reason}") from None
+    return search
+
+
+def _statement(text: str, *, is_metadata: bool) -> Statement:
+    found = _STATEMENT.fullmatch(text) or _COLON_STATEMENT.fullmatch(text)
+    if found is None:
+        left, test, negated = text.removeprefix("!"), None, text.startswith("!")
+    else:
+        left, test, negated = found[1], _test(found[2], found[3].strip()), found[2] == "!="
+    attribute, *path = (_unquoted(one) for one in _split(left.strip(), "."))
+    identifier(attribute, "the attribute name")
+    if not all(path) or FORBIDDEN.search("".join(path)):
+        raise NgsiError("a part of the path is empty or has a forbidden character")
+    if is_metadata and not path:
+        raise NgsiError("expected ATTRIBUTE.METADATA")
+    return Statement(attribute, path.pop(0) if is_metadata else None, path, test, negated)
+
+
+def _test(sign: str, text: str) -> Test:
+    if sign == "~=":
+        search = pattern(text)
+        return lambda kind, value: kind == "string" and bool(search(value))
+    bounds, choices = _split(text, ".."), _split(text, ",")
+    if len(bounds) > 2 or (len(bounds) > 1 and len(choices) > 1):
+        raise NgsiError("a range has the form LOW..HIGH")
+    if sign in _ORDER:
+        if len(bounds) > 1 or len(choices) > 1:
+            raise NgsiError("ranges and lists need == or !=")
+        compare, limit = _ORDER[sign], _ordered(text)
+        return lambda kind, value: kind in limit and compare(value, limit[kind])
+    if len(bounds) == 2:
+        low, high = map(_ordered, bounds)
+        if low.keys() != high.keys():
+            raise NgsiError("the ends of a range must have the same type")
+        return lambda kind, value: kind in low and low[kind] <= value <= high[kind]
+    wanted = {pair for choice in choices for pair in _literal(choice).items()}
+    return lambda kind, value: (kind, value) in wanted
+
+
+def _literal(text: str) -> dict[str, Any]:
+    """Return a literal's value for each kind of value that it can be compared with."""
+    text = text.strip()
+    if not text:
+        raise NgsiError("a value is missing")
+    if text in _WORDS:
+        return {_KINDS[type(_WORDS[text])]: _WORDS[text]}
+    if _NUMBER.fullmatch(text):
+        return {"number": int(text) if text.lstrip("+-").isdecimal() and len(text) < 100 else float(text)}
+    if text[0] != "'" and (found := FORBIDDEN.search(text)):
+        raise NgsiError(f"the value contains {found[0]}; put it in single quotes")
+    text = _unquoted(text)
+    return {"string": text, "date": date} if (date := normal_date(text)) else {"string": text}
+
+
+def _ordered(text: str) -> dict[str, Any]:
+    literal = _literal(text)
+    if "bool" in literal or "null" in literal:
+        raise NgsiError("true, false and null have no order")
+    return literal
+
+
+def _unquoted(text: str) -> str:
+    inner = text[1:-1] if len(text) > 1 and text[0] == text[-1] == "'" else text
+    if "'" in inner:
+        raise NgsiError("single quotes must enclose a whole name or value")
+    return inner
+
+
+def _split(text: str, separator: str) -> list[str]:
+    """Split text at each separator that is not inside single quotes."""
+    parts = [""]
+    for index, piece in enumerate(text.split("'")):
+        first, *others = [piece] if index % 2 else piece.split(separator)
+        parts[-1] += f"'{first}" if index else first
+        parts += others
+    return parts

@@ -1,0 +1,133 @@
+"""Selects and sorts entities. Queries and subscriptions use the same selection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from cluster.language.geo import metres_between
+from cluster.ngsi.entity import Entity
+from cluster.ngsi.errors import NgsiError
+from cluster.ngsi.expression import parse_statements, pattern
+from cluster.ngsi.location import GeoQuery, Point, point_of
+from cluster.ngsi.syntax import identifier, in_paths
+
+PATTERNS_MAX: Final = 64
+ORDER_KEYS_MAX: Final = 8
+Text = Annotated[str, msgspec.Meta(min_length=1)]
+_RANKS: Final = {type(None): 0, int: 1, float: 1, str: 2, dict: 3, list: 4, bool: 5}
+
+
+class Fields(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True, forbid_unknown_fields=True):
+    """Base class of the JSON objects in requests. An unknown field is refused, because it might restrict a result."""
+
+
+class Selector(Fields, frozen=True):
+    """Selects entities by id or id pattern, and optionally by type or type pattern."""
+
+    id: str | None = None
+    id_pattern: str | None = None
+    type: str | None = None
+    type_pattern: str | None = None
+
+
+class Expression(Fields, frozen=True):
+    """Conditions on the attributes, the metadata and the location of an entity."""
+
+    q: Text | None = None
+    mq: Text | None = None
+    georel: Text | None = None
+    geometry: Text | None = None
+    coords: Text | None = None
+
+
+class Query:
+    """A validated test of entities. Without selectors, it selects every id and type.
+
+    Attributes:
+        ids: The only ids that can match, or None if other ids can match too.
+    """
+
+    def __init__(self, paths: tuple[str, ...], selectors: Sequence[Selector], expression: Expression) -> None:
+        self._paths = paths
+        self._by_id: dict[str, list[Selector]] = {}
+        self._by_pattern: list[Selector] = []
+        self._patterns: dict[str, Callable[[str], object]] = {}
+        for one in selectors or [Selector(id_pattern=".*")]:
+            self._add(one)
+        self.ids = None if self._by_pattern else self._by_id.keys()
+        self._statements = [
+            statement
+            for name, text in (("q", expression.q), ("mq", expression.mq))
+            if text is not None
+            for statement in parse_statements(text, name)
+        ]
+        place = (expression.georel or "", expression.geometry or "", expression.coords or "")
+        self.geo = GeoQuery(*place) if any(place) else None
+
+    def _add(self, one: Selector) -> None:
+        if (one.id is None) == (one.id_pattern is None) or None not in (one.type, one.type_pattern):
+            raise NgsiError("select entities by either id or idPattern, and by at most one of type and typePattern")
+        if one.type is not None:
+            identifier(one.type, "the entity type")
+        if one.id is None:
+            self._by_pattern.append(one)
+        else:
+            self._by_id.setdefault(identifier(one.id, "the entity id"), []).append(one)
+        self._patterns |= {text: pattern(text) for text in (one.id_pattern, one.type_pattern) if text is not None}
+        if max(len(self._patterns), len(self._by_pattern)) > PATTERNS_MAX:
+            raise NgsiError(f"entities may be selected by at most {PATTERNS_MAX} patterns")
+
+    def matches(self, entity: Entity) -> bool:
+        """Return whether the entity is selected. Raises NgsiError if that depends on a location that is no point."""
+        return (
+            in_paths(entity.path, self._paths)
+            and any(self._selects(one, entity) for one in (*self._by_id.get(entity.id, ()), *self._by_pattern))
+            and all(statement.matches(entity) for statement in self._statements)
+            and (self.geo is None or ((point := _position(entity)) is not None and self.geo.matches(point)))
+        )
+
+    def _selects(self, one: Selector, entity: Entity) -> object:
+        return (
+            one.type in (None, entity.type)
+            and (one.id_pattern is None or self._patterns[one.id_pattern](entity.id))
+            and (one.type_pattern is None or self._patterns[one.type_pattern](entity.type))
+        )
+
+    def order(self, names: Sequence[str]) -> list[tuple[Callable[[Entity], Any], bool]]:
+        """Validate `orderBy`, and return its sort keys, least significant first, each with whether it is reversed."""
+        plain = [identifier(name.removeprefix("!"), "a name in orderBy") for name in names]
+        if len(set(plain)) < len(plain) or len(plain) > ORDER_KEYS_MAX:
+            raise NgsiError(f"orderBy may list at most {ORDER_KEYS_MAX} names, each once")
+        centre = None if self.geo is None else self.geo.centre
+        if "geo:distance" in plain and centre is None:
+            raise NgsiError("orderBy=geo:distance needs georel=near")
+        names = names or (["geo:distance"] if centre else [])
+        return [(partial(_sort_key, name.removeprefix("!"), centre), name[0] == "!") for name in reversed(names)]
+
+
+def _position(entity: Entity) -> Point | None:
+    for location in entity.locations:
+        if (point := point_of(location.type, location.value)) is None:
+            raise NgsiError(
+                f"geographical queries support only points, and the location of entity {entity.id} is not a point; "
+                "exclude it by type or q",
+                "NotSupportedQuery",
+            )
+        return point
+    return None
+
+
+def _sort_key(name: str, centre: Point | None, entity: Entity) -> Any:
+    if name in ("id", "type"):
+        return getattr(entity, name)
+    if name in ("dateCreated", "dateModified"):
+        return entity.created_us if name == "dateCreated" else entity.modified_us
+    if name == "geo:distance" and centre and (point := _position(entity)):
+        return metres_between(*point, *centre)
+    attribute = entity.builtin(name) or entity.attributes.get(name)
+    value = None if attribute is None else attribute.value
+    return _RANKS[type(value)], msgspec.json.encode(value) if isinstance(value, dict | list | None) else value
