@@ -4,12 +4,14 @@ The public API:
 
     client           Client and connect, for asyncio programs
     publisher        Client's publishing methods
+    source           Client's method `advertise`, and sources that sleep until they are wanted
     subscriber       Client's subscribing methods
     definer          Client's methods for defined conditions
     discovery        the list of announced sources
     selecting        subscriptions that keep only some sources awake
     streams          the iterators over notifications
     blocking         connect_sync and its client, for programs without an event loop
+    blocking_source  the blocking version of a source
 
 Its helpers:
 
@@ -43,12 +45,14 @@ from cluster.client.blocking import (
     BlockingSubscriptionGroup,
     connect_sync,
 )
+from cluster.client.blocking_source import BlockingSource
 from cluster.client.client import Client, connect
 from cluster.client.core.attributes import Limits, Value
 from cluster.client.core.notification import Notification
 from cluster.client.credentials import Password
 from cluster.client.discovery import Sources
 from cluster.client.publisher import Acknowledge
+from cluster.client.source import Interest, Source
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath
 from cluster.language.queue_policy import latest_per_key
@@ -58,6 +62,7 @@ from cluster.wire.origin import Origin
 __all__ = [
     "Acknowledge",
     "BlockingClient",
+    "BlockingSource",
     "BlockingStream",
     "BlockingSubscription",
     "BlockingSubscriptionGroup",
@@ -65,12 +70,14 @@ __all__ = [
     "Connector",
     "DefinedCondition",
     "FilePath",
+    "Interest",
     "Limits",
     "Notification",
     "Notifications",
     "Origin",
     "Password",
     "Policy",
+    "Source",
     "Sources",
     "Stream",
     "Subscription",

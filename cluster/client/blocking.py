@@ -19,6 +19,7 @@ from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from cluster.client.address import DEFAULT_URL, Connector
+from cluster.client.blocking_source import BlockingSource
 from cluster.client.client import Client, Leftover, connect
 from cluster.client.core.attributes import AttributePacker, Limits, Value
 from cluster.client.core.notification import Notification
@@ -265,12 +266,33 @@ class BlockingClient:
             future.cancel()
             raise
 
+    def advertise(
+        self,
+        attributes: Mapping[str, Any] | None = None,
+        /,
+        *,
+        others: bool = False,
+        fresh: Duration | None = None,
+        lease: Duration = 30,
+        detail: bool = False,
+        **named: Any,
+    ) -> BlockingSource:
+        """Announce the readings that a sensor can publish; see `Client.advertise`."""
+        call = self._client.advertise(attributes, others=others, fresh=fresh, lease=lease, detail=detail, **named)
+        return BlockingSource(self._thread, self._thread.run(call))
+
     @with_rule_keywords
     def subscribe(
-        self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none", **rule: Any
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        wakes: bool = True,
+        **rule: Any,
     ) -> BlockingSubscription:
         """Open a subscription; see `Client.subscribe`."""
-        opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, **rule))
+        opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, wakes=wakes, **rule))
         return BlockingSubscription(self._thread, opened)
 
     def sources(self, filter: FilterLike = "true") -> list[SourceCard]:
@@ -319,10 +341,12 @@ class BlockingClient:
         self._thread.run(self._client.close_held())
 
     def subscribe_many(
-        self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none"
+        self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none", wakes: bool = True
     ) -> BlockingSubscriptionGroup:
         """Open several subscriptions that share one stream; see `Client.subscribe_many`."""
-        group = self._thread.run(self._client.subscribe_many(list(filters), policy=policy, initial=initial))
+        group = self._thread.run(
+            self._client.subscribe_many(list(filters), policy=policy, initial=initial, wakes=wakes)
+        )
         return BlockingSubscriptionGroup(self._thread, group)
 
     def notifications(self) -> BlockingStream[Stream]:
@@ -493,6 +517,10 @@ class BlockingSubscription(BlockingStream[Subscription]):
     def retire(self, device: Mapping[str, Value] | None = None, /, **named: Value) -> bool:
         """Delete a device's state in this subscription's rule; see `Subscription.retire`."""
         return self._thread.run(self._stream.retire(device, **named))
+
+    def awake(self, timeout: Duration = 40) -> None:
+        """Block until every announced source sends what this subscription matches; see `Subscription.awake`."""
+        self._thread.run(self._stream.awake(timeout))
 
     def current(self) -> None:
         """Ask the subscription's rule to resend its state, such as active alarms; see `Subscription.current`."""

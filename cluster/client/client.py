@@ -1,7 +1,7 @@
 """The asyncio client: `connect`, and the properties and lifecycle of `Client`.
 
-`Client` inherits its publishing, subscribing and condition methods from `publisher.py`, `subscriber.py` and
-`definer.py`. `connection.py` keeps it connected.
+`Client` inherits its methods from `publisher.py`, `source.py`, `subscriber.py` and `definer.py`.
+`connection.py` keeps it connected.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from cluster.client.credentials import (
 )
 from cluster.client.definer import DefiningClient
 from cluster.client.notices import Notices
-from cluster.client.publisher import PublishingClient
+from cluster.client.source import AdvertisingClient, ClientSources
 from cluster.client.subscriber import SubscribingClient
 from cluster.client.tls import FilePath, Tls
 from cluster.duration import Duration, seconds_of
@@ -181,7 +181,7 @@ def connect(
     )
 
 
-class Client(PublishingClient, SubscribingClient, DefiningClient):
+class Client(AdvertisingClient, SubscribingClient, DefiningClient):
     """An asyncio client that publishes and subscribes. Create one with `connect`.
 
     `await client` or `async with client` connects the client. Use a client only in the event loop in which the client
@@ -254,6 +254,7 @@ class Client(PublishingClient, SubscribingClient, DefiningClient):
         super().__init__(Channel(protocol), Notices(protocol), closes_held=held == "close")
         self._publishing = protocol.publishing
         self._packer = AttributePacker()
+        self._sources = ClientSources(self._channel)
         self._url = url
         self._connect_timeout_s = connect_timeout_s
         self._connection = ClientConnection(

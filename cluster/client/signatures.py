@@ -28,6 +28,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         lifetime: Duration | None = None,
         **past: Unpack[PastKeywords],
     ) -> Result_co: ...
@@ -38,6 +39,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.WhenKeywords],
     ) -> Result_co: ...
     @overload
@@ -47,6 +49,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.SilentKeywords],
     ) -> Result_co: ...
     @overload
@@ -56,6 +59,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.TopKeywords],
     ) -> Result_co: ...
     @overload
@@ -65,6 +69,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.AtMostKeywords],
     ) -> Result_co: ...
     @overload
@@ -74,6 +79,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.ShowKeywords],
     ) -> Result_co: ...
     @overload
@@ -83,6 +89,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.EveryKeywords],
     ) -> Result_co: ...
     @overload
@@ -92,6 +99,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         **rule: Unpack[keywords.OnlyKeywords],
     ) -> Result_co: ...
     @overload
@@ -101,6 +109,7 @@ class SubscribeMethod(Protocol[Result_co]):
         *,
         policy: Policy = "block",
         initial: Initial = "none",
+        wakes: bool = True,
         sources: int,
         prefer: str | None = None,
         rotate: Duration = 600,

@@ -20,7 +20,9 @@ from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
 from cluster.client.definer import retire_device
 from cluster.client.filters import THEN, filter_text, has_names, has_rule, lifetime_s, split_rule
+from cluster.duration import Duration, seconds_of
 from cluster.errors import KittiwakeError, RefusedError
+from cluster.wire.frames import LEASE_MS_MAX, AwaitSources
 
 if TYPE_CHECKING:
     from typing import Self
@@ -396,6 +398,31 @@ class Subscription(_Subscribed):
             if self._gone is None:
                 # Put back copies that hold no credit, because taking the originals released it.
                 self._queue.extendleft(replace(one, _holders=0) for one in reversed([*valid, *live]))
+
+    async def awake(self, timeout: Duration = 40) -> None:
+        """Wait until every announced source that can match this subscription sends the readings that match.
+
+        `subscribe` does not wait for sleeping sources. This call returns once each has confirmed the new interest, or
+        its lease has run out so that it sends everything.
+
+        Args:
+            timeout: How long to wait. The default exceeds a source's default lease.
+
+        Raises:
+            TimeoutError: Some source may still be asleep.
+            RefusedError: The subscription is closed, or has `wakes=False`.
+            ConnectionLostError: The client has ended.
+        """
+        self._channel.check_open()
+        protocol, seconds = self._channel.protocol, max(0, seconds_of(timeout, "timeout"))
+        if self._end is not None or not protocol.requests.closable(self.id):
+            raise RefusedError(f"subscription {self.id} is closed", code="closed")
+        if protocol.welcome is not None and not protocol.welcome.interest:
+            return  # no source sleeps in an older cluster
+        # The broker's timeout comes a second later than this one, and only frees its memory.
+        frame = AwaitSources(0, self.id, round(1000 * min(seconds, LEASE_MS_MAX / 1000) + 1000))
+        async with asyncio.timeout(seconds):
+            await self._channel.call(protocol.requests.await_sources(frame))
 
     async def current(self) -> None:
         """Ask the subscription's stateful rule to resend its state: active alarms, silent sources or the ranking.

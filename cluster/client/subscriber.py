@@ -20,7 +20,7 @@ from cluster.client.notices import Notices
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
-from cluster.wire.frames import Welcome
+from cluster.wire.frames import PASSIVE, Welcome
 
 if TYPE_CHECKING:
     from cluster.language import Fit
@@ -50,7 +50,13 @@ class SubscribingClient:
 
     @with_rule_keywords
     async def subscribe(
-        self, filter: FilterLike = "true", *, policy: Policy = "block", initial: Initial = "none", **rule: Any
+        self,
+        filter: FilterLike = "true",
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        wakes: bool = True,
+        **rule: Any,
     ) -> Subscription:
         """Open a subscription that receives every matching publication that is published after the call returns.
 
@@ -96,6 +102,8 @@ class SubscribingClient:
             initial: "valid" first delivers the matching retained publications (see `valid_for` in `publish`), in each
                 publisher's order and with `Notification.initial` set. After a reconnect, those that the subscription
                 has not yet received are delivered.
+            wakes: Whether the subscription wakes sleeping sources (see `advertise`). With False, as for a logger, it
+                receives only what the sources send anyway.
             **rule: The rule's keywords. With `shared=True`, all subscribers to the same filter and rule share one state
                 and first receive its current results. With `lifetime="10m"`, which needs no rule, the broker ends the
                 subscription after that time, and the iteration stops.
@@ -113,12 +121,12 @@ class SubscribingClient:
             from cluster.client.selecting import SelectingSubscription  # loads the parser
 
             selecting = SelectingSubscription(self._channel, self._streams, policy, filter, rule)
-            await self._open(selecting, [await selecting.first_text()], policy, initial)
+            await self._open(selecting, [await selecting.first_text()], policy, initial, wakes)
             selecting.start()
             return selecting
         text = filter_text(filter, rule)
         subscription = Subscription(self._channel, self._streams, policy)
-        await self._open(subscription, [text], policy, initial)
+        await self._open(subscription, [text], policy, initial, wakes)
         return subscription
 
     def sources(self, filter: FilterLike = "true") -> Sources:
@@ -178,7 +186,7 @@ class SubscribingClient:
         if held is None:
             raise RefusedError(f"subscription {id} is not among those that were left behind", code="not_held")
         filter, policy = held
-        subscription = Subscription(self._channel, self._streams, policy)
+        subscription = Subscription(self._channel, self._streams, policy.removesuffix(PASSIVE))
         subscription._filters = [filter]
         subscription._numbers = (id,)
         self._streams[subscription._inbox] = subscription
@@ -213,7 +221,7 @@ class SubscribingClient:
             await self._close_held().close()
 
     async def subscribe_many(
-        self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none"
+        self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none", wakes: bool = True
     ) -> SubscriptionGroup:
         """Open several subscriptions that share one stream. The requests are pipelined, and all succeed or none does.
 
@@ -221,13 +229,14 @@ class SubscribingClient:
             filters: The filters, each as in `subscribe`.
             policy: As in `subscribe`.
             initial: As in `subscribe`. A retained publication is delivered once for each subscription that it matches.
+            wakes: As in `subscribe`.
 
         Raises:
             KittiwakeError: As in `subscribe`, for the first refused filter. The message includes its index.
         """
         texts = [filter_text(filter) for filter in filters]
         group = SubscriptionGroup(self._channel, self._streams, policy)
-        await self._open(group, texts, policy, initial)
+        await self._open(group, texts, policy, initial, wakes)
         return group
 
     def notifications(self) -> Notifications:
@@ -251,13 +260,20 @@ class SubscribingClient:
         return stream
 
     async def _open(
-        self, stream: Subscription | SubscriptionGroup, filters: list[str], policy: Policy, initial: Initial
+        self,
+        stream: Subscription | SubscriptionGroup,
+        filters: list[str],
+        policy: Policy,
+        initial: Initial,
+        wakes: bool,
     ) -> None:
         self._channel.check_open()
         if initial not in ("none", "valid"):
             raise ValueError(f"initial is {initial!r}, it must be 'none' or 'valid'")
         valid = initial == "valid"
         protocol = self._protocol
+        if not wakes and (protocol.welcome is None or protocol.welcome.interest):
+            policy += PASSIVE
         if len(filters) > 1:
             protocol.check_subscription_limit(len(filters) - len(protocol.left_behind))
         future = asyncio.get_running_loop().create_future()

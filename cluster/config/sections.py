@@ -99,6 +99,8 @@ class ClientLimits(Settings, frozen=True):
     name_bytes: Maximum length of an attribute name.
     string_bytes: Maximum length of a string value.
     subscriptions: Maximum open subscriptions per client.
+    sources: Maximum announced sources per client. Further sources are always wanted.
+    cluster_sources: Maximum announced sources in the cluster. Further sources are always wanted.
     """
 
     connections: Positive = 50_000
@@ -113,6 +115,8 @@ class ClientLimits(Settings, frozen=True):
     name_bytes: Annotated[int, Meta(ge=1, le=256)] = 256
     string_bytes: Annotated[int, Meta(ge=1, le=1 << 20)] = 65_536
     subscriptions: Annotated[int, Meta(ge=1, le=1 << 19)] = 10_000
+    sources: Annotated[int, Meta(ge=0)] = 1_000
+    cluster_sources: Annotated[int, Meta(ge=0)] = 20_000
 
 
 class FilterSettings(Settings, frozen=True):

@@ -20,6 +20,7 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     durable/           sessions that survive disconnections and crashes
     valid/             valid (retained) publications, and their delivery to new subscriptions
     rules/             the state of subscriptions with rules, and named conditions
+    interest/          announced sources, and whether any subscription wants them
     migration/         moves clients and their state to other connection points when this one leaves
     inspection/        read-only queries for operators and metrics
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.connection_point.interest.tracker import SourceFrame
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import TURN_US, Connection, Refusal, Session
 from cluster.connection_point.rules.conditions.requests import is_shared_subscription
@@ -64,6 +65,10 @@ class ClientRequests:
             return parts.condition_requests.must_wait(connection, frame)
         if isinstance(frame, frames.EndTurn) and connection.is_mqtt:
             return frame.cost_us > 0 and parts.filter_work.must_wait(connection, None)
+        if isinstance(frame, frames.Advertise):
+            return self._membership.recovering or parts.filter_work.must_wait(connection, frame.filter)
+        if isinstance(frame, frames.RenewLease):  # changes of interest do not arrive during a recovery
+            return self._membership.recovering
         if isinstance(frame, frames.SetAside):
             return parts.client_departure.session_sender.underway
         if isinstance(frame, frames.Compressed):  # it can be decompressed only once, so its Publish must not wait
@@ -166,6 +171,10 @@ class ClientRequests:
                 connection.allowance -= TURN_US
                 parts.filter_work.spend(connection, cost_us)
                 self._out.write(session, frames.Done(request))
+            case _ if isinstance(frame, SourceFrame):
+                cost = parts.interest.handle(session, frame)
+                connection.allowance -= CHANGE_US + cost
+                parts.filter_work.spend(connection, cost)
             case frames.RenewToken(token):
                 connection.allowance -= TURN_US
                 parts.login.renew(connection, session, token)
@@ -174,6 +183,7 @@ class ClientRequests:
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)
+                parts.interest.disconnected(session, is_lost=False)
                 parts.connections.remove(connection)
                 if end_session and session.durable is not None:
                     parts.durable_sessions.end(session)

@@ -232,6 +232,8 @@ class ConnectionPoint:
         parts.initial_delivery.find()
         parts.notification_writer.flush()
         parts.contexts.step()
+        if parts.interest.is_busy:
+            parts.interest.step()
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)
@@ -287,6 +289,7 @@ class ConnectionPoint:
         parts.fold_moves.tick()
         parts.condition_requests.tick()
         self._conditions.tick()
+        parts.interest.tick(former_ms)
         self._mqtt.tick(now_ms, now_ms - former_ms)
         self._totals.tick(now_ms - former_ms)
 
@@ -301,6 +304,7 @@ class ConnectionPoint:
         session, connection.session = connection.session, None
         if session is None:
             return
+        parts.interest.disconnected(session, is_lost=True)
         number = session.key & SESSION_MASK
         if session.durable is None:
             self._table.sessions.pop(number, None)
@@ -345,4 +349,5 @@ class ConnectionPoint:
             **parts.payloads.losses.gauges(),
             **parts.validity.gauges(),
             **parts.folds.gauges(),
+            **parts.interest.gauges(),
         }

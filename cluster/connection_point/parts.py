@@ -22,6 +22,7 @@ from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.fold_moves import FoldMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
@@ -117,7 +118,10 @@ class Parts:
             forwarder,
             self.payloads,
         )
-        changes = self.changes = Changes(membership, table, out, incarnation, forwarder)
+        interest = self.interest = InterestTracker(
+            config, clock, membership, table, out, channel, self.source_directory
+        )
+        changes = self.changes = Changes(membership, table, out, incarnation, forwarder, interest.subscription_changed)
 
         # The lifecycle and migration of connections and sessions.
         connections = self.connections = Connections(

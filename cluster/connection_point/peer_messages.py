@@ -69,6 +69,7 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.messages.ids import SESSION_MASK
+from cluster.messages.interest import AboutInterest
 from cluster.messages.relay import SharedRuleSkipped
 from cluster.view import view_of
 from cluster.wire.frames import Bye
@@ -175,6 +176,7 @@ class PeerMessages:
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
                 parts.validity.stay()
+                parts.interest.serve()
                 parts.availability.serve()
                 self._forwarded.serve()
             case SessionTaken(client, same_instance):
@@ -229,6 +231,8 @@ class PeerMessages:
                 self._forwarded.received(sender, content)
             case AskBrokerMetrics() | BrokerMetrics():
                 self._metrics(sender, content)
+            case _ if isinstance(content, AboutInterest):
+                parts.interest.received(sender, content)
             case SharedRuleSkipped():
                 parts.folds.notices.received(content)
             case HandFolds():

@@ -8,6 +8,7 @@ from cluster.messages.base import Message
 from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
 from cluster.messages.handover import AboutSession
+from cluster.messages.interest import AboutInterest
 from cluster.messages.valid import AboutValid
 
 
@@ -25,7 +26,7 @@ class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field=
     has_used: bool
 
 
-Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | SharedRuleSkipped
+Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | AboutInterest | SharedRuleSkipped
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):

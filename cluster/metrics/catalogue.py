@@ -427,6 +427,17 @@ STATE = (
     _gauge("valid_full", CONNECTION_POINT, "1 while there is no capacity to retain further topics or keys, else 0."),
     _gauge("valid_bytes", CONNECTION_POINT, "Memory used by valid publications."),
     _counter("valid_given", CONNECTION_POINT, "Valid publications delivered to new subscriptions."),
+    _gauge("sources", CONNECTION_POINT, "Announced sources of the connected clients."),
+    _gauge(
+        "sources_wanted", CONNECTION_POINT, "Announced sources that are wanted, or whose interest is not known yet."
+    ),
+    _counter("sources_untracked", CONNECTION_POINT, "Announcements that were refused, or exceeded a limit on sources."),
+    _counter("interest_changes", CONNECTION_POINT, "Answers and changes of interest sent to sources."),
+    _counter(
+        "interest_overloads",
+        CONNECTION_POINT,
+        "Times that all sources were woken, because comparing them with new subscriptions fell a second behind.",
+    ),
     _gauge("folds", CONNECTION_POINT, "Subscriptions that have a rule (a `then` clause)."),
     _gauge("fold_rows", CONNECTION_POINT, "Keys, such as stations, for which rules hold state."),
     _gauge("fold_bytes", CONNECTION_POINT, "Approximate memory used by rule state."),

@@ -110,6 +110,8 @@ class Role(Settings, frozen=True, omit_defaults=True):
     `origin.cluster`, and with the raw payload of an MQTT message.
     past: How far back the users may read stored publications with `since` and `warm`: `none`, `all`, or a duration
     such as `7d`.
+    interest: What the users' sources learn about subscriptions: `none` (they are always wanted), `wanted` (whether any
+    subscription wants them), or `filter` (also a merged filter of what is wanted, which edges and links need).
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -119,6 +121,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     define: Literal["none", "own", "all"] = "none"
     carry: bool = False
     past: Annotated[str, msgspec.Meta(pattern=r"^(none|all|[0-9]{1,9}[smhdw])$")] = "none"
+    interest: Literal["none", "wanted", "filter"] = "wanted"
 
 
 class User(Settings, frozen=True, omit_defaults=True):

@@ -52,6 +52,9 @@ class Permission:
         defines: Which conditions the user may define: `none`, `own` or `all`.
         carries: Whether the user may publish the attribute `origin.cluster` and raw MQTT payloads.
         past: How far back the user may read stored publications: `none`, `all` or a duration.
+        interest: What the user's sources learn about subscriptions: `none`, `wanted` or `filter`.
+        publish_form: The user's publish filter as an OR of ANDs. It is empty if the user publishes nothing.
+        set_values: The attributes that the role writes into each publication.
         names_conditions: Whether the role's `receive` tests the attribute `condition`.
         results: The condition results that the role grants.
         unrestricted_receive: Whether the user may receive everything.
@@ -61,7 +64,7 @@ class Permission:
     __slots__ = (
         *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "carries", "client", "defines", "names_conditions", "past", "results"),
-        *("unrestricted_publish", "unrestricted_receive", "user"),
+        *("interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
     )
 
     def __init__(self, user: str, role: str, given: Role, client: str = "") -> None:
@@ -78,6 +81,7 @@ class Permission:
         )
         self.carries = given.carry
         self.past = given.past
+        self.interest, self.publish_form, self.set_values = given.interest, publish, values
         self.defines = given.define
         self._scope = scope_of(self.receives)
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
@@ -245,7 +249,9 @@ def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm
     return tree, form, ALL if form == EVERYWHERE else text_of(tree)
 
 
-_ALL_RIGHTS: Final = Role(publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True, past=ALL)
+_ALL_RIGHTS: Final = Role(
+    publish=ALL, receive=ALL, limits=UNLIMITED, define="all", carry=True, past=ALL, interest="filter"
+)
 EVERYTHING_ALLOWED: Final = Permission("", "", _ALL_RIGHTS)
 """The permission of every client in a cluster without users."""
 INTERNAL_PERMISSION: Final = Permission(INTERNAL_USER, "", _ALL_RIGHTS)

@@ -30,6 +30,13 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
                                      <-   Defined | Refused
     ListSources                      ->                             list the announced sources, or their changes
                                      <-   SourcesListed | Refused
+    Advertise | Unadvertise          ->                             announce the readings of a source
+                                     <-   InterestChanged           whether any subscription wants them
+    InterestHeard                    ->
+    RenewLease                       ->                             lets unwanted sources stay silent
+                                     <-   LeaseRenewed
+    AwaitSources                     ->                             wait until a subscription's sources are awake
+                                     <-   Done | Refused
     RenewToken                       ->                             extend the login
                                      <-   TokenRenewed
     Goodbye                          ->                             close cleanly
@@ -71,6 +78,11 @@ SHARED_POLICY = "shared("
 
 INITIAL_NONE = "none"
 INITIAL_VALID = "valid"
+
+PASSIVE = " wakes=false"
+"""Follows the policy of a subscription without `Subscribe.wakes`, where it is stored and in the Held frame."""
+
+LEASE_MS_MAX = 86_400_000
 
 REDELIVERED, GIVEN = 1, 2
 """Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained publication."""
@@ -226,6 +238,8 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     again: bool = False
     """Whether an earlier connection had this subscription. If so, the subscription's rule first emits a `restarted`
     notice."""
+    wakes: bool = True
+    """Whether the subscription counts as interest in the sources that it can match."""
 
 
 class Unsubscribe(Frame, frozen=True, array_like=True, tag=4, gc=False):
@@ -419,6 +433,63 @@ class RenewToken(Frame, frozen=True, array_like=True, tag=21, gc=False):
         return []
 
 
+class Advertise(Frame, frozen=True, array_like=True, tag=22, gc=False):
+    """Announce the readings of the source `number`, or replace its announcement. Requires `Welcome.interest`.
+
+    The reply is InterestChanged. The source is wanted until then. Announcements end with the connection.
+    """
+
+    number: int
+    """Chosen by the client."""
+    filter: str
+    """A filter, as text, that each reading of the source satisfies. It may have 16 `or` branches once expanded."""
+    optional: list[str] = []
+    """The attributes that a reading may omit although `filter` tests them."""
+    others: bool = False
+    """Whether a reading may have attributes that `filter` does not name."""
+    lease_ms: int = 30_000
+    """How long the source follows an answer after sending this frame or an answered RenewLease; at most a day."""
+    detail: bool = False
+    """Whether the answers should have a filter of the wanted readings."""
+    version: int = 0
+    """Identifies this announcement in the replies. Repeating the source's current version changes only its `card`."""
+    generation: int = 0
+    """Counts the client instance's connections. A client follows no answer from an earlier connection."""
+    card: bytes = b""
+    """A description of the source for discovery, which does not affect interest."""
+
+
+class Unadvertise(Frame, frozen=True, array_like=True, tag=23, gc=False):
+    """Withdraw the announcement of a source. There is no reply."""
+
+    number: int
+    """The source's number."""
+
+
+class InterestHeard(Frame, frozen=True, array_like=True, tag=24, gc=False):
+    """Confirm that a source follows an InterestChanged frame whose `round` is not 0."""
+
+    number: int
+    """The source's number."""
+    round: int
+    """The round of that frame."""
+
+
+class RenewLease(Frame, frozen=True, array_like=True, tag=25, gc=False):
+    """Ask for a LeaseRenewed frame, which restarts the lease of all the client's sources from when this was sent."""
+
+
+class AwaitSources(Frame, frozen=True, array_like=True, tag=26, gc=False):
+    """Wait until every source that can match a subscription sends what matches. The reply is Done or Refused."""
+
+    request: int
+    """The id that the client chose for this request. The reply repeats the id."""
+    number: int
+    """The number of the open subscription."""
+    timeout_ms: int
+    """After this time the request is refused with the code `timeout`."""
+
+
 # Frames sent by the connection point
 
 
@@ -479,6 +550,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether the broker accepts the Compressed frame."""
     rejects: bool = False
     """Whether the Settle frame supports `rejected`."""
+    interest: bool = False
+    """Whether the broker reports interest to sources (Advertise), and supports AwaitSources and `Subscribe.wakes`."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -794,6 +867,31 @@ class FitChecked(Frame, frozen=True, array_like=True, tag=76, gc=False):
     """
 
 
+class InterestChanged(Frame, frozen=True, array_like=True, tag=87, gc=False):
+    """Whether any subscription wants a source's readings: the reply to Advertise, and each later change."""
+
+    number: int
+    """The source's number."""
+    version: int
+    """The `Advertise.version` that this frame is about."""
+    known: bool = False
+    """Whether this is the cluster's answer. If not, all readings are wanted."""
+    wanted: bool = True
+    """Whether a subscription may match a reading of the source."""
+    filter: str = ""
+    """With `Advertise.detail`, a filter that matches each wanted reading, or "" if all or none are wanted."""
+    round: int = 0
+    """If not 0, more is wanted than before, and the client must reply with InterestHeard."""
+    warning: str = ""
+    """Why the source does not get the answers that it asked for."""
+    refused: Refused | None = None
+    """Set if the announcement is invalid or not permitted."""
+
+
+class LeaseRenewed(Frame, frozen=True, array_like=True, tag=88, gc=False):
+    """The reply to RenewLease."""
+
+
 # Frames for MQTT connections only; SDK clients may not send them
 
 
@@ -869,6 +967,11 @@ ClientFrame = (
     | EmitState
     | SetContext
     | RenewToken
+    | Advertise
+    | Unadvertise
+    | InterestHeard
+    | RenewLease
+    | AwaitSources
 )
 ServerFrame = (
     Welcome
@@ -888,6 +991,8 @@ ServerFrame = (
     | SourcesListed
     | Defined
     | TokenRenewed
+    | InterestChanged
+    | LeaseRenewed
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})

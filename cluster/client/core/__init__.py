@@ -6,6 +6,7 @@ backoff        the delay before the next connection attempt
 publishing     sequence numbers, the publish window and retransmission
 attributes     validation and encoding of a publication
 requests       subscriptions and pending requests, restored after a reconnect
+sources        announcements, the interest in them, and its lease
 delivery       dispatch of notifications to inboxes, and receive credit
 notification   the notification object that applications receive
 inbox          the queue of one stream

@@ -10,9 +10,9 @@
     leaving    Goodbye is sent, and nothing follows it.
     ended      Entered after Bye, malformed input or `abandon`. Further input is ignored.
 
-`ClientProtocol` splits the byte stream into frames, tracks the heartbeat, and passes each frame to one of three
-independent state machines: `Publishing` (sequence numbers, window, retransmission), `Requests` (subscriptions) and
-`Delivery` (inboxes, credit).
+`ClientProtocol` splits the byte stream into frames, tracks the heartbeat, and passes each frame to one of four
+independent state machines: `Publishing` (sequence numbers, window, retransmission), `Requests` (subscriptions),
+`Delivery` (inboxes, credit) and `Sources` (announcements, interest).
 
 After any call that can produce output, the caller must write what `take_output` returns.
 """
@@ -36,6 +36,7 @@ from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome
 from cluster.client.core.positions import Positions
 from cluster.client.core.publishing import FRAME_OVERHEAD, Offer, Publishing
 from cluster.client.core.requests import Request, Requests
+from cluster.client.core.sources import Sources
 from cluster.client.core.unread import Unread
 from cluster.errors import CodecError, ConnectionLostError, RefusedError, SessionError
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
@@ -52,6 +53,8 @@ from cluster.wire.frames import (
     Goodbye,
     Held,
     Hello,
+    InterestChanged,
+    LeaseRenewed,
     Move,
     MoveOver,
     Notify,
@@ -122,6 +125,7 @@ class ClientProtocol:
         self.state: State = "no connection"
         self.publishing = Publishing(first_sequence)
         self.requests = Requests()
+        self.sources = Sources()
         self.delivery = Delivery(receive_window)
         self.durable_inboxes = DurableInboxes(self.delivery)
         self._unread = Unread(self.delivery)
@@ -207,6 +211,7 @@ class ClientProtocol:
         self.asked = []
         self.publishing.disconnected()
         self.requests.disconnected()
+        self.sources.disconnected()
         if self.former is not None:
             self.former.disconnected()
 
@@ -228,6 +233,7 @@ class ClientProtocol:
         self._output.clear()
         lost = self.publishing.abandon(), self.requests.abandon()
         self.delivery.abandon()
+        self.sources.disconnected()
         if self.delivery.positions is not None:
             self.delivery.positions.over = ConnectionLostError("the client is closed", reason_code="closed")
         return lost
@@ -253,6 +259,7 @@ class ClientProtocol:
             if self._read_since and self.sets_aside:
                 self._send_set_aside()
             output += self.requests.take()
+            output += self.sources.take()
             if self.former is not None or not self.requests.restoring:
                 output += self.publishing.take()
         return output
@@ -335,6 +342,8 @@ class ClientProtocol:
         elif isinstance(frame, Skipped):
             self.delivery.skip(frame)
             outcomes.append(Warned(frame.number, frame.text))
+        elif isinstance(frame, InterestChanged | LeaseRenewed):
+            self.sources.received(frame)
         elif isinstance(frame, TokenRenewed):
             outcomes.append(frame)
         else:
@@ -510,6 +519,7 @@ class ClientProtocol:
         returned = [inbox for inbox in self.delivery.inboxes if inbox.returned]
         held = self._resume(welcome) if self.durable is not None else ()
         self.requests.connected(waiting=self.former is not None, held=held, context=welcome.context)
+        self.sources.connected(is_supported=welcome.interest)
         if self._sent_set_aside:
             self._resend_set_aside()
         if kept := {inbox for inbox in returned if inbox.queue}:

@@ -28,6 +28,8 @@ from cluster.wire.codec import encode_frame
 from cluster.wire.frames import (
     INITIAL_NONE,
     INITIAL_VALID,
+    PASSIVE,
+    AwaitSources,
     CheckFit,
     Define,
     Defined,
@@ -66,6 +68,7 @@ Kind = Literal[
     "restore context",
     "define",
     "list sources",
+    "await sources",
 ]
 
 
@@ -109,7 +112,7 @@ class Request:
         self.key = ""
         self.values: dict[str, ContextValue | None] = {}
         self.numbers = self.kept = b""
-        self.frame: Define | ListSources | None = None
+        self.frame: Define | ListSources | AwaitSources | None = None
         self.sources: SourcesListed | None = None
         self.conditions: list[DefinedCondition] = []
         self.retired = 0
@@ -184,6 +187,8 @@ class Requests:
     ) -> Request:
         """Request a subscription under a new number. With `valid`, it first receives the retained publications.
 
+        A policy that ends with PASSIVE opens a subscription that wakes no sources.
+
         Raises:
             RefusedError: All 2**20 subscription numbers are in use.
         """
@@ -238,7 +243,10 @@ class Requests:
     def list_sources(self, frame: ListSources) -> Request:
         return self._request_with("list sources", frame)
 
-    def _request_with(self, kind: Kind, frame: Define | ListSources) -> Request:
+    def await_sources(self, frame: AwaitSources) -> Request:
+        return self._request_with("await sources", frame)
+
+    def _request_with(self, kind: Kind, frame: Define | ListSources | AwaitSources) -> Request:
         request = Request(self._next_id, kind, NO_NUMBER, "", "", None)
         request.frame = replace(frame, request=request.id)
         self._next_id += 1
@@ -335,7 +343,7 @@ class Requests:
             if isinstance(frame, Refused):
                 request.error = refusal(frame)
             return request
-        if request.kind in ("check fit", "define", "list sources"):
+        if request.kind in ("check fit", "define", "list sources", "await sources"):
             if isinstance(frame, FitChecked):
                 request.fit = frame
             elif isinstance(frame, SourcesListed):
@@ -438,7 +446,9 @@ class Requests:
             # An unanswered open may still have taken effect, and its rule may have emitted results.
             again = request.kind == "restore" or request.repeated
             request.repeated = True
-            frame = Subscribe(request.id, request.number, request.filter, request.policy, initial, again)
+            policy = request.policy.removesuffix(PASSIVE)
+            wakes = policy == request.policy
+            frame = Subscribe(request.id, request.number, request.filter, policy, initial, again, wakes=wakes)
             self._output.append(encode_frame(frame))
 
 

@@ -125,6 +125,7 @@ class Sessions:
                 successor=None if session.rules.coming is None else session.key,
                 defines=True,
                 retires=True,
+                interest=True,
                 rejects=True,
                 cluster=self._membership.cluster,
                 now_us=self._clock.time_us,

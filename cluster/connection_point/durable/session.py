@@ -278,7 +278,7 @@ class DurableSession(SessionQueue):
             return False
         for number in columns.unpack(columns.UINT32, numbers):
             subscription = self.subscriptions.get(number)
-            if subscription is not None and subscription.policy == "block":
+            if subscription is not None and subscription.policy.startswith("block"):
                 return True
         return False
 

@@ -10,7 +10,7 @@ A recovery resends the unconfirmed changes, and the subscriptions that a new mat
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from cluster.connection_point.delivery.shared_groups import group_member
 from cluster.connection_point.publishing.forwarder import Forwarder
@@ -102,15 +102,26 @@ class ChangeReplay:
 
 
 class Changes:
-    """Tracks the subscription changes that are in flight to the matchers."""
+    """Tracks the subscription changes that are in flight to the matchers.
+
+    Args:
+        on_change: Called with the numbers of the session and the subscription, for each change.
+    """
 
     def __init__(
-        self, membership: Membership, table: ClientTable, out: Output, incarnation: int, forwarder: Forwarder
+        self,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        incarnation: int,
+        forwarder: Forwarder,
+        on_change: Callable[[int, int], None],
     ) -> None:
         self._membership = membership
         self._table = table
         self._out = out
         self._forwarder = forwarder
+        self._on_change = on_change
         self._next = first_number(incarnation)
         self.in_flight: dict[int, PendingChange] = {}
         """The changes that the matchers have not confirmed, by change number."""
@@ -151,6 +162,7 @@ class Changes:
         If the client closed the subscription, `closed` is the subscription's number.
         """
         self._table.resubscribed.add(session)
+        self._on_change(session, subscription & SUBSCRIPTION_MASK)
         owner = self._table.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)

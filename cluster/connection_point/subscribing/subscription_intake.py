@@ -43,7 +43,7 @@ from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire import columns, frames
-from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
+from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, PASSIVE
 from cluster.wire.results import NAME_ATTRIBUTE
 
 DURABLE_POLICIES = ("block", "drop_oldest")
@@ -194,6 +194,10 @@ class SubscriptionIntake:
         limits = self._receive_permissions.limits
         queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
         policy = policy_of(queue_policy, limits)
+        if not frame.wakes and stored_policy == queue_policy:
+            stored_policy += PASSIVE
+        if not frame.wakes and self._is_mqtt(session):  # it only stores the request for a wanted flag in the session
+            parsed = ParsedSubscription(0, None, frame.filter, None, encode_normal(NOTHING))
         if parsed.error is not None:
             raise parsed.error
         if parsed.shared is not None and not session.knows_shared_rules:

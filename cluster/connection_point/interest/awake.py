@@ -1,0 +1,223 @@
+"""Waits until the sources that a subscription wants have stopped sleeping (AwaitSources).
+
+The subscriber's connection point asks all connection points. Each of them first syncs, so that the answers for its
+sources include the subscription. It then waits for each source that fits to confirm its interest, or for its lease to
+end. Last, it waits for the leases of the *lost* sources that fit: those whose connection or connection point has gone
+while they slept, and which may not have noticed. A lost source that announces itself again is no longer waited for.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from cluster.conditions.definition import shared_name
+from cluster.connection_point.interest.known_sources import KnownSource, KnownSources
+from cluster.connection_point.interest.own_sources import OwnSource, OwnSources
+from cluster.connection_point.interest.peers import Peers
+from cluster.connection_point.interest.wishes import Wish, decoded, wakes
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.output import Output
+from cluster.interest.answers import WANTS_ALL
+from cluster.messages.interest import AnnouncedSource, AskAwake, SourcesAwake
+from cluster.wire.frames import LEASE_MS_MAX, AwaitSources, Done, Refused
+
+WAITS_MAX = 1000
+"""The maximum number of pending AwaitSources requests at one connection point."""
+WAITS_PER_CLIENT = 100
+LOST_MAX = 50_000
+"""Beyond this many lost sources, every request waits for the leases of the further ones, whether they fit or not."""
+CHECKS_PER_TICK = 400
+"""How many conjunctions are compared with sources per tick, which takes about 5 ms."""
+
+
+@dataclass(slots=True)
+class _Request:
+    session: Session
+    request: int
+    message: AskAwake
+    end_ms: int
+    missing: set[int]
+    """The connection points that have not replied."""
+
+
+@dataclass(slots=True, eq=False)
+class _Lost:
+    source: KnownSource
+    end_ms: int | None = None
+    """When its lease is over; None until the next tick."""
+
+
+class Awake:
+    def __init__(self, clock: Clock, out: Output, peers: Peers, own: OwnSources, known: KnownSources) -> None:
+        self._clock = clock
+        self._out = out
+        self._peers = peers
+        self._own = own
+        self._known = known
+        self._last_token = 0
+        self._requests: dict[int, _Request] = {}
+        self._waits: dict[tuple[int, int], tuple[Iterator[int], int]] = {}
+        """For each (slot, token) that has asked: the steps of `_wait`, and when to give up."""
+        self._lost: dict[str, list[_Lost]] = {}
+        """The lost sources by client id."""
+        self._unstamped: list[_Lost] = []
+        self._lost_count = self._all_lost_until_ms = 0
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._requests or self._waits or self._lost or self._unstamped)
+
+    # The subscriber's side ----------------------------------------------------------------------------------------
+
+    def request(self, session: Session, frame: AwaitSources) -> None:
+        held = session.subscriptions.held.get(frame.number)
+        own = sum(one.session is session for one in self._requests.values())
+        if held is None or held.normal_form is None:
+            self._refuse(session, frame.request, "closed", f"subscription {frame.number} is not open")
+        elif not wakes(session, frame.number):
+            self._refuse(session, frame.request, "wakes", f"subscription {frame.number} wakes no sources")
+        elif own >= WAITS_PER_CLIENT or len(self._requests) >= WAITS_MAX:
+            reason = f"{WAITS_PER_CLIENT} subscriptions of a client, and {WAITS_MAX:,} in all, may wait for sources"
+            self._refuse(session, frame.request, "too_many", reason)
+        else:
+            # A shared rule's filter is elsewhere, so its subscriber waits for all sources.
+            form = WANTS_ALL if shared_name(held.normal_form) else held.normal_form
+            timeout_ms = min(frame.timeout_ms, 2 * LEASE_MS_MAX)
+            message = AskAwake(0, form, session.client_id, timeout_ms)
+            self._ask(_Request(session, frame.request, message, self._clock.now_ms + timeout_ms, set()))
+
+    def _ask(self, request: _Request) -> None:
+        self._last_token += 1
+        self._requests[self._last_token], request.missing = request, set(self._peers.slots)
+        self._peers.send_all(replace(request.message, token=self._last_token))
+
+    def _refuse(self, session: Session, request: int, code: str, reason: str) -> None:
+        self._out.write(session, Refused(request, code, reason, None, None))
+
+    def cancel(self, session: Session) -> None:
+        """Drop the requests of a client that has disconnected."""
+        for token in [token for token, one in self._requests.items() if one.session is session]:
+            self._drop(token)
+
+    def _drop(self, token: int) -> _Request:
+        request = self._requests.pop(token)
+        for slot in sorted(request.missing.intersection(self._peers.slots)):
+            self._peers.send(slot, AskAwake(token, b"", "", 0))
+        return request
+
+    def left(self, slot: int) -> None:
+        """Ask again for the requests that a connection point did not answer, since its sources are now lost."""
+        self._waits = {key: wait for key, wait in self._waits.items() if key[0] != slot}
+        for token in [token for token, one in self._requests.items() if slot in one.missing]:
+            self._ask(self._drop(token))
+
+    def received(self, sender: int, message: AskAwake | SourcesAwake) -> None:
+        if isinstance(message, AskAwake):
+            self._waits.pop((sender, message.token), None)
+            if message.timeout_ms > 0:
+                self._waits[sender, message.token] = self._wait(message), self._clock.now_ms + message.timeout_ms
+        elif (request := self._requests.get(message.token)) is not None:
+            request.missing.discard(sender)
+            if not request.missing:
+                del self._requests[message.token]
+                self._out.write(request.session, Done(request.request))
+
+    # The sources' side --------------------------------------------------------------------------------------------
+
+    def lose(self, sources: list[KnownSource]) -> None:
+        """Record sources that may follow their last interest until their lease is over."""
+        for source in sources:
+            client_id = source.announced.client_id
+            others = self._known.by_client.get(client_id, {}).values()
+            if source.announced.lease_ms and not any(_succeeds(one.announced, source.announced) for one in others):
+                self._unstamped.append(lost := _Lost(source))
+                if self._lost_count < LOST_MAX:
+                    self._lost_count += 1
+                    self._lost.setdefault(client_id, []).append(lost)
+
+    def found(self, announced: AnnouncedSource) -> None:
+        """End the leases of a client's lost sources, because the client has announced one on a later connection."""
+        for lost in self._lost.pop(announced.client_id, ()):
+            if _succeeds(announced, lost.source.announced):
+                self._lost_count, lost.end_ms = self._lost_count - 1, 0
+            else:
+                self._lost.setdefault(announced.client_id, []).append(lost)
+
+    def tick(self, *, is_new_second: bool) -> None:
+        now_ms = self._clock.now_ms
+        for lost in self._unstamped:
+            if lost.end_ms is None:
+                lost.end_ms = now_ms + lost.source.announced.lease_ms
+            if self._lost_count >= LOST_MAX:
+                self._all_lost_until_ms = max(self._all_lost_until_ms, lost.end_ms)
+        self._unstamped.clear()
+        if is_new_second:
+            left = {key: [one for one in ones if not self._is_past(one.end_ms)] for key, ones in self._lost.items()}
+            self._lost = {key: ones for key, ones in left.items() if ones}
+            self._lost_count = sum(map(len, self._lost.values()))
+        for token in [token for token, one in self._requests.items() if one.end_ms <= now_ms]:
+            request = self._drop(token)
+            self._refuse(request.session, request.request, "timeout", "some sources may still be asleep")
+        self._advance()
+
+    def _advance(self) -> None:
+        """Let the waits make progress in turn, and reply for those that are over."""
+        checks = CHECKS_PER_TICK
+        for key in list(self._waits):
+            if checks <= 0:
+                break
+            steps, end_ms = self._waits.pop(key)
+            for cost in steps:
+                checks -= cost
+                if not cost or checks <= 0:
+                    if end_ms > self._clock.now_ms:
+                        self._waits[key] = steps, end_ms
+                    break
+            else:
+                self._peers.send(key[0], SourcesAwake(key[1]))
+
+    def _wait(self, message: AskAwake) -> Iterator[int]:
+        """Yield 0 while waiting, and the number of checks after other steps. End once no source that fits is asleep."""
+        sync = self._peers.sync()
+        while self._peers.synced < sync or self._own.changed:
+            yield 0
+        wish, form = Wish(message.form, Counter([message.client_id])), decoded(message.form)
+
+        def fits(source: OwnSource | KnownSource) -> bool:
+            return wish.counts_for(source.announced) and any(map(source.announcement.overlaps, form))
+
+        unsure = [(one, one.round) for one in self._own.by_id.values() if one.is_delayed or one.heard < one.round]
+        yield 1 + len(self._own.by_id) // 200
+        for source, round in unsure:
+            needed = round + 1 if source.is_delayed else source.round
+            if not self._has_heard(source, needed):
+                is_awaited = fits(source)
+                yield len(form)
+                while is_awaited and not self._has_heard(source, needed):
+                    yield 0
+        yield 0  # a source that was lost meanwhile is recorded by the next tick
+        for lost in [one for ones in self._lost.values() for one in ones]:
+            is_awaited = not self._is_past(lost.end_ms) and fits(lost.source)
+            yield len(form)
+            while is_awaited and not self._is_past(lost.end_ms):
+                yield 0
+        while not self._is_past(self._all_lost_until_ms):
+            yield 0
+
+    def _has_heard(self, source: OwnSource, round: int) -> bool:
+        if source.heard >= round or source.announced.id not in self._own.by_id:
+            return True
+        return not source.is_delayed and (source.heard == source.round or self._is_past(source.lease_end_ms))
+
+    def _is_past(self, time_ms: int | None) -> bool:
+        return time_ms is not None and time_ms <= self._clock.now_ms
+
+
+def _succeeds(new: AnnouncedSource, old: AnnouncedSource) -> bool:
+    """Return whether an announcement shows that its client no longer follows the interest in an older one."""
+    return new.instance != old.instance or new.generation > old.generation

@@ -1,0 +1,257 @@
+"""All sources of the cluster, and what this connection point's subscriptions want of each.
+
+A new filter is compared with the sources, and a new source with the filters: first by their boxes, then exactly. A
+wanted source records one filter that wants it, and is examined again only when that filter goes. The work runs as one
+task at a time, in slices. Work that can widen an answer is urgent, and the rest gets a slice per tick. If urgent work
+falls a second behind, every source is answered as wanted, and examined again later.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from cluster.connection_point.interest.peers import Peers
+from cluster.connection_point.interest.wishes import Wish, Wishes, decoded
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.table import ClientTable
+from cluster.interest.announcement import Announcement
+from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, with_filter
+from cluster.interest.boxes import Boxes, filter_box, source_box
+from cluster.interest.directory import SourceDirectory
+from cluster.language import decode_normal
+from cluster.language.normal import Conjunction
+from cluster.messages.interest import AnnouncedSource, SourcesChanged, SourcesWanted
+
+BEHIND_MS = 1000
+STORM = 100
+"""With more new filters than this and than there are sources, the sources are examined instead of the filters."""
+MERGED_MAX = 2000
+"""A source that more conjunctions want gets no merged filter, but is wanted entirely."""
+MERGED_AT_ONCE = 48
+"""Merging takes quadratic time, so more conjunctions than this are merged in several steps."""
+UNUSED_MS = 60_000
+"""How long the index of filters is kept after the last source has gone."""
+CHECK_US, INDEX_US, MERGE_US = 12, 30, 100
+"""Estimated CPU time, in microseconds, to compare one conjunction exactly, to index it, and to merge it."""
+
+Key = tuple[int, int]
+Task = Iterator[int]
+"""A piece of work that yields the microseconds that each of its steps took."""
+
+
+@dataclass(slots=True, eq=False)
+class KnownSource:
+    slot: int
+    """The connection point that has the source's connection."""
+    announced: AnnouncedSource
+    announcement: Announcement
+    row: int = 0
+    answer: bytes | None = None
+    witness: Wish | None = None
+    """A filter that wants a source without `detail`."""
+
+    @property
+    def key(self) -> Key:
+        return self.slot, self.announced.id
+
+
+class KnownSources:
+    """Answers for all sources, and keeps their `listing` for discovery up to date."""
+
+    def __init__(self, clock: Clock, table: ClientTable, peers: Peers, listing: SourceDirectory) -> None:
+        self._listing = listing
+        self._clock = clock
+        self._table = table
+        self._peers = peers
+        self.sources: dict[Key, KnownSource] = {}
+        self.by_client: dict[str, dict[Key, KnownSource]] = {}
+        self.counts: Counter[int] = Counter()
+        """The number of sources by slot."""
+        self.wishes: Wishes | None = None
+        self._boxes: Boxes[KnownSource] = Boxes()
+        self._new_wishes: OrderedDict[Wish, None] = OrderedDict()
+        self._urgent: OrderedDict[Key, None] = OrderedDict()
+        """The sources whose answer is missing or may be too narrow."""
+        self._stale: OrderedDict[Key, None] = OrderedDict()
+        """The sources whose answer may be too wide."""
+        self._task: Task | None = None
+        self._is_task_urgent = self._are_merged_stale = self._wants_all = False
+        self._unsent: dict[int, dict[int, bytes]] = {}
+        self._settled_ms = self._used_ms = 0
+        self.overloads = 0
+        """How often all sources were answered as wanted, because the work had fallen behind."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether every answer includes all that the subscriptions want."""
+        return self._wants_all or not self.has_urgent_work
+
+    @property
+    def has_urgent_work(self) -> bool:
+        is_running = self._task is not None and self._is_task_urgent
+        return bool(is_running or self._urgent or self._new_wishes or (self.wishes and self.wishes.changed))
+
+    def received(self, slot: int, message: SourcesChanged) -> list[KnownSource]:
+        """Apply the changes of a connection point's sources. Return the removed ones that may still be silent."""
+        removed = [(self._remove((slot, id)), is_silent) for id, is_silent in message.withdrawn.items()]
+        for announced in message.announced:
+            self._add(slot, announced)
+        return [source for source, is_silent in removed if source is not None and is_silent]
+
+    def left(self, slot: int) -> list[KnownSource]:
+        """Remove and return the sources of a connection point that has been restarted or removed."""
+        self._unsent.pop(slot, None)
+        return [source for key in list(self.sources) if key[0] == slot and (source := self._remove(key))]
+
+    def _add(self, slot: int, announced: AnnouncedSource) -> None:
+        key = slot, announced.id
+        announcement = Announcement(decode_normal(announced.form), announced.optional, is_open=announced.is_open)
+        self._listing.put(key, announced.client_id, announced.number, announcement.form, announced.card)
+        if key in self.sources:
+            self.sources[key].announced = announced
+            return
+        source = self.sources[key] = KnownSource(slot, announced, announcement)
+        source.row = self._boxes.add(source_box(announcement), source)
+        self.counts[slot] += 1
+        self.by_client.setdefault(announced.client_id, {})[key] = source
+        if self._wants_all:
+            self._want_for_now(source)
+        else:
+            self._urgent[key] = None
+
+    def _remove(self, key: Key) -> KnownSource | None:
+        source = self.sources.pop(key, None)
+        if source is not None:
+            self.counts[source.slot] -= 1
+            self._listing.remove(key)
+            self._boxes.remove(source.row)
+            self._set_witness(source, None)
+            self._urgent.pop(key, None)
+            self._stale.pop(key, None)
+            del self.by_client[source.announced.client_id][key]
+            if not self.by_client[source.announced.client_id]:
+                del self.by_client[source.announced.client_id]
+        return source
+
+    # Scheduling ---------------------------------------------------------------------------------------------------
+
+    def tick(self, *, is_new_second: bool) -> None:
+        now_ms = self._clock.now_ms
+        if self.sources:
+            self._used_ms = now_ms
+        elif now_ms - self._used_ms > UNUSED_MS:
+            self.wishes = self._task = None
+            self._new_wishes.clear()
+        if self.is_settled or self.wishes is None:
+            self._settled_ms = now_ms
+        elif now_ms - self._settled_ms > BEHIND_MS:
+            self.overloads += 1
+            self._wants_all, self._task = True, None
+            self._new_wishes.clear()
+            self._urgent.clear()
+            for source in self.sources.values():
+                self._want_for_now(source)
+        if self._are_merged_stale and is_new_second:
+            self._are_merged_stale = False
+            self._stale |= {key: None for key, one in self.sources.items() if one.announced.basis and one.answer}
+
+    def work(self, budget_us: int, *, only_urgent: bool) -> None:
+        """Run tasks for about this long, and send the answers that have changed."""
+        if self.wishes is None and self.sources:
+            self.wishes = Wishes(self._table)
+        while budget_us > 0 and self.wishes is not None and (self.has_urgent_work or not only_urgent):
+            self._task = self._task or self._next_task(self.wishes)
+            if self._task is None:
+                break
+            cost_us = next(self._task, None)
+            if cost_us is None:
+                self._task = None
+            budget_us -= cost_us or 1
+        if self.is_settled:
+            self._settled_ms = self._clock.now_ms
+        for slot, answers in self._unsent.items():
+            self._peers.send(slot, SourcesWanted(answers))
+        self._unsent = {}
+
+    def _next_task(self, wishes: Wishes) -> Task | None:
+        self._is_task_urgent = True
+        if wishes.changed:
+            return self._index(wishes)
+        if len(self._new_wishes) > max(STORM, len(self.sources)):
+            self._new_wishes.clear()
+            self._urgent |= {key: None for key, source in self.sources.items() if source.answer != WANTS_ALL}
+        if self._new_wishes:
+            return self._wake(self._new_wishes.popitem(last=False)[0])
+        self._is_task_urgent, self._wants_all = bool(self._urgent), False
+        queue = self._urgent or self._stale
+        return self._examine(wishes, self.sources[queue.popitem(last=False)[0]]) if queue else None
+
+    # Tasks --------------------------------------------------------------------------------------------------------
+
+    def _index(self, wishes: Wishes) -> Task:
+        wider, narrower = wishes.update_one()
+        if wider is not None and not self._wants_all:
+            self._new_wishes[wider] = None
+        if narrower is not None:
+            self._stale |= narrower.sources
+            self._are_merged_stale = True
+            if not narrower.clients:
+                self._new_wishes.pop(narrower, None)
+        yield INDEX_US * (1 + sum(len(wish.rows) for wish in (wider, narrower) if wish))
+
+    def _wake(self, wish: Wish) -> Task:
+        """Widen the answers for the sources that a new filter wants."""
+        wanted: dict[KnownSource, list[Conjunction]] = {}
+        for conjunction in decoded(wish.form):
+            rows = self._boxes.search(filter_box(conjunction))
+            yield self._boxes.search_us
+            for source in map(self._boxes.get, rows):
+                if source is None or source.answer in (None, WANTS_ALL) or not wish.counts_for(source.announced):
+                    yield 1
+                    continue
+                if source.announcement.overlaps(conjunction):
+                    if source.announced.basis:
+                        wanted.setdefault(source, []).append(conjunction)
+                    else:
+                        self._answer(source, WANTS_ALL, wish)
+                yield CHECK_US
+        for source, conjunctions in wanted.items():
+            self._answer(source, with_filter(source.announced.basis, source.answer or b"", tuple(conjunctions)))
+            yield MERGE_US * len(conjunctions)
+
+    def _examine(self, wishes: Wishes, source: KnownSource) -> Task:
+        """Compute the answer for one source from all filters."""
+        announced, wanted = source.announced, list[Conjunction]()
+        rows = wishes.boxes.search(source_box(source.announcement))
+        yield wishes.boxes.search_us
+        for wish, index in filter(None, map(wishes.boxes.get, rows)):
+            if wish.counts_for(announced) and source.announcement.overlaps(conjunction := decoded(wish.form)[index]):
+                if not announced.basis or len(wanted) >= MERGED_MAX:
+                    self._answer(source, WANTS_ALL, wish)
+                    return
+                wanted.append(conjunction)
+            yield CHECK_US
+        answer = WANTS_NOTHING
+        for start in range(0, len(wanted), MERGED_AT_ONCE):
+            answer = with_filter(announced.basis, answer, chunk := tuple(wanted[start : start + MERGED_AT_ONCE]))
+            yield MERGE_US * len(chunk)
+        self._answer(source, answer)
+
+    def _want_for_now(self, source: KnownSource) -> None:
+        self._answer(source, WANTS_ALL)
+        self._stale[source.key] = None
+
+    def _answer(self, source: KnownSource, answer: bytes, witness: Wish | None = None) -> None:
+        if self.sources.get(source.key) is source:  # else it was withdrawn during the task
+            self._set_witness(source, witness)
+            if answer != source.answer:
+                source.answer = self._unsent.setdefault(source.slot, {})[source.announced.id] = answer
+
+    def _set_witness(self, source: KnownSource, witness: Wish | None) -> None:
+        if source.witness is not None:
+            del source.witness.sources[source.key]
+        source.witness = witness
+        if witness is not None:
+            witness.sources[source.key] = None

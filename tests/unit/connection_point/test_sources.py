@@ -1,0 +1,189 @@
+"""Sources and their interest, through the SDK and a LocalCluster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import pytest
+
+from cluster.client import Interest
+from cluster.connection_point.interest import own_sources
+from cluster.errors import FilterError, RefusedError, RejectedError
+from cluster.testing import LocalCluster
+from tests.unit.conversation import conversation
+
+
+@pytest.fixture(autouse=True)
+def short_delays(monkeypatch):
+    monkeypatch.setattr(own_sources, "NARROW_MS", 0)
+    monkeypatch.setattr(own_sources, "FILTER_GAP_MS", 0)
+
+
+async def until(source, condition):
+    async with asyncio.timeout(10):
+        async for interest in source:
+            if condition(interest):
+                return
+
+
+async def asleep(source):
+    await until(source, lambda interest: not interest.wanted)
+
+
+@conversation
+async def test_the_cupus_source_wakes_for_the_box_around_it_and_not_for_another():
+    """CUPUS (Antonić et al. 2015, section 2.1): a sensor in Zagreb, and subscriptions for NO2 above 40."""
+    async with (
+        LocalCluster(connection_points=2) as cluster,
+        cluster.connect("sensor") as sensor,
+        cluster.connect("map", connection_point=1) as viewer,
+    ):
+        source = await sensor.advertise({"lat": 45.81302, "lon": 15.97781}, no2=float)
+        assert source.interest == Interest(wanted=False, known=True)
+        elsewhere = await viewer.subscribe("no2 > 40 and within(lat, lon, 45.70, 15.80, 45.75, 15.90)")
+        await elsewhere.awake()
+        assert await source.publish(no2=45) is None
+        around = await viewer.subscribe("no2 > 40 and within(lat, lon, 45.81, 15.96, 45.82, 15.98)")
+        await around.awake()
+        assert await source.publish(no2=46)
+        assert (await anext(around)).attributes == {"lat": 45.81302, "lon": 15.97781, "no2": 46}
+        await around.close()
+        await asleep(source)
+        assert source.withheld == 1
+
+
+@conversation
+async def test_passive_and_own_subscriptions_wake_nobody_but_receive():
+    async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("log") as log:
+        passive = await log.subscribe("true", wakes=False)
+        await sensor.subscribe("no2 > 0")
+        source = await sensor.advertise(no2=(0, 400))
+        assert not source.wanted
+        await source.publish(no2=1, valid_for=60)
+        assert (await anext(passive)).attributes == {"no2": 1}
+        with pytest.raises(RefusedError, match="wakes no sources"):
+            await passive.awake()
+        await log.subscribe("no2 > 0")  # the same filter as the sensor's own
+        await asyncio.wait_for(source.until_wanted(), 10)
+
+
+@conversation
+async def test_durable_sessions_count_while_offline_and_keep_wakes():
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect("sensor") as sensor:
+        async with cluster.connect("archive", durable=True) as archive:
+            await archive.subscribe("exists no2")
+            await archive.subscribe("exists o3", wakes=False)
+        await cluster.admin.scale(connection_points=1)
+        assert (await sensor.advertise(no2=float)).wanted
+        assert not (await sensor.advertise(o3=float)).wanted
+        async with cluster.connect("archive", durable=True) as archive:
+            resumed = await archive.subscribe("exists o3", wakes=False)
+            assert (resumed.policy, list(archive.held.values())) == ("block", ["exists no2"])
+
+
+@conversation
+async def test_a_condition_wakes_its_input_and_a_shared_rule_too():
+    async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("city") as city:
+        no2, o3, other = [await sensor.advertise(topic=name, others=True) for name in ("no2", "o3", "other")]
+        await city.define("high", 'topic == "no2"', when="value > 40", per="topic")
+        await until(no2, lambda interest: interest.wanted)
+        shared = await city.subscribe('topic == "o3"', when="value > 40", per="topic", shared=True)
+        await shared.awake()
+        assert (o3.wanted, other.wanted) == (True, False)
+
+
+@conversation
+async def test_a_reading_that_was_not_announced_is_rejected():
+    async with LocalCluster() as cluster, cluster.connect() as sensor:
+        source = await sensor.advertise({"station": 28, "wind": {"speed": (0, None)}}, no2=(0, 400), kind=["a", "b"])
+        assert await source.publish({"wind": {"speed": 3}}) is None
+        for reading, reason in [
+            ({"o3": 1}, "not announced: o3"),
+            ({"no2": 401}, "no2 is 401"),
+            ({"kind": "c"}, "kind is 'c'"),
+            ({"station": 29}, "station is 29"),
+        ]:
+            with pytest.raises(RejectedError, match=reason):
+                await source.publish(reading)
+        with pytest.raises(FilterError, match="announced attribute 'no2': a tuple is a range"):
+            await sensor.advertise(no2=(1, 2, 3))
+        with pytest.raises(ValueError, match="lease"):
+            await sensor.advertise(no2=float, lease="2d")
+        await source.close()
+        with pytest.raises(RefusedError, match="closed"):
+            await source.until_wanted()
+
+
+@conversation
+async def test_a_moving_source_is_wanted_in_the_subscribed_cell():
+    async with LocalCluster() as cluster, cluster.connect("bus") as bus, cluster.connect("map") as viewer:
+        await viewer.subscribe("near(lat, lon, 40.415, -3.705, 300)")
+        source = await bus.advertise(line=27, lat=(40.45, 40.46), lon=(-3.71, -3.70))
+        assert not source.wanted
+        await source.move(lat=(40.41, 40.42))
+        assert source.interest == Interest(wanted=True, known=True)
+        assert [card.publisher for card in await viewer.sources("lat < 40.43").list()] == ["bus"]
+        await source.move(lat=(40.45, 40.46))
+        assert not source.wanted
+
+
+@conversation
+async def test_detail_merges_the_filters_of_all_connection_points():
+    async with (
+        LocalCluster(connection_points=2) as cluster,
+        cluster.connect("edge") as edge,
+        cluster.connect("a") as a,
+        cluster.connect("b", connection_point=1) as b,
+    ):
+        source = await edge.advertise(house=7, others=True, detail=True)
+        first = await a.subscribe("house == 7 and no2 > 40")
+        await b.subscribe("house == 8")
+        await (await b.subscribe("o3 > 100")).awake()
+        await first.awake()
+        assert source.interest.filter.text == "no2 > 40 or o3 > 100"
+        assert [bool(await source.publish(no2=value)) for value in (40, 41)] == [False, True]
+        await first.close()
+        await until(source, lambda interest: interest.filter.text == "o3 > 100")
+
+
+@conversation
+async def test_fresh_retains_a_reading_of_a_sleeping_source():
+    async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect() as late:
+        source = await sensor.advertise(no2=float, fresh="10m")
+        await source.until_wanted()
+        assert [bool(await source.publish(no2=value)) for value in (1, 2)] == [True, False]
+        valid = await (await late.subscribe("exists no2", initial="valid")).caught_up()
+        assert [one.attributes for one in valid] == [{"no2": 1}]
+
+
+USERS = {
+    "roles": {
+        "sensor": {"set": {"station": "{user}"}, "publish": 'kind == "air"'},
+        "blind": {"publish": "all", "interest": "none"},
+        "district": {"receive": 'station == "s1"'},
+    },
+    "users": {"s1": {"role": "sensor"}, "s2": {"role": "sensor"}, "b": {"role": "blind"}, "d": {"role": "district"}},
+}
+
+
+@conversation
+async def test_roles_apply_to_announcements_and_subscriptions(caplog):
+    caplog.set_level(logging.WARNING, "kittiwake")
+    async with LocalCluster(users=USERS) as cluster:
+        s1, s2, blind, district = [await cluster.connect(name, user=name) for name in USERS["users"]]
+        await district.subscribe("exists no2")
+        first = await s1.advertise(kind="air", station="s2", no2=float, detail=True)
+        assert first.interest == Interest(wanted=True, known=True)
+        second = await s2.advertise(kind="air", station="s1", no2=float)
+        assert not second.wanted
+        await second.move(no2=(0, 5))
+        assert second.interest == Interest(), "another answer within 10 s would allow probing"
+        with pytest.raises(RefusedError, match="may publish none of the announced readings"):
+            await second.move(kind="door")
+        assert await second.publish(no2=1), "the old announcement stays"
+        assert (await blind.advertise(o3=float)).interest == Interest()
+        assert "lacks `interest: filter`" in caplog.text
+        assert "has `interest: none`" in caplog.text
+        for client in (s1, s2, blind, district):
+            await client.close()
