@@ -114,6 +114,7 @@ class Queue(Destination):
         while True:
             try:
                 if self._consumer is None:
+                    await self._subscriptions.storage.verify()  # a successor's session must not be taken back
                     await self._connect()
                 assert self._consumer is not None
                 try:

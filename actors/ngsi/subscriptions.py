@@ -58,7 +58,7 @@ class Subscriptions:
         stored = [msgspec.json.decode(text, type=Subscription) for text in await self.storage.load(SUBSCRIPTION)]
         for subscription in sorted(stored, key=lambda one: one.created_us):
             self.triggers.put(Trigger(subscription))
-        self._queues = {name: Queue(name, self) for one in stored for name in one.queues}
+        self._queues = {name: Queue(name, self) for name in {name for one in stored for name in one.queues}}
         await asyncio.gather(*(queue.open() for queue in self._queues.values()))
 
     async def close(self) -> None:
