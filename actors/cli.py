@@ -62,6 +62,10 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("sources", "sources", "List announced sources, or gaps in their coverage."),
         CommandEntry("condition", "condition", "Define virtual sensors and alarms that the cluster runs."),
     ),
+    "Deliver to other systems": (
+        CommandEntry("sink", "sink", "Show, test and reload webhooks and other sinks."),
+        CommandEntry("dead-letters", "dead_letters", "List and resend undeliverable notifications."),
+    ),
     "Diagnose": (
         CommandEntry("check", "check", "Check a filter or rule, and try it on a file."),
         CommandEntry("why", "why", "Explain whether a subscription matches a reading."),
@@ -104,7 +108,7 @@ class Commands(click.Group):
         for entry in _entries():
             if entry.name == cmd_name:
                 module = import_module(f"actors.commands.{entry.module}")
-                command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name)
+                command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_"))
                 assert isinstance(command, click.Command), cmd_name
                 return command
         return None

@@ -1,8 +1,8 @@
 """The tasks that the active coordinator runs for a cluster with a store, so that the cluster needs no `kittiwake up`.
 
-The tasks send the stored users to the connection points, run the web process, collect the facts that `kittiwake
-status` needs about Ray and the store, and carry out `kittiwake stop`. They move with the coordinator. A separate Ray
-actor would come back later than the coordinator, and not at all while Ray's head is down.
+The tasks send the stored users to the connection points, run the web and sink processes, collect the facts that
+`kittiwake status` needs about Ray and the store, and carry out `kittiwake stop`. They move with the coordinator. A
+separate Ray actor would come back later than the coordinator, and not at all while Ray's head is down.
 """
 
 from __future__ import annotations
@@ -85,6 +85,7 @@ class ClusterServices:
             self._repeat(self._keep_record, POLL_S)
             self._repeat(self._query_store, FACTS_S)
             self._repeat(self._query_ray, FACTS_S)
+            self._repeat(self._run_sinks, POLL_S)
             if config.web.enabled:
                 self._repeat(self._serve_page, FACTS_S)
 
@@ -180,6 +181,14 @@ class ClusterServices:
             self._environment["ray"] = await asyncio.wait_for(asyncio.shield(self._ray_query), FACTS_S)
         except Exception as error:
             self._environment["ray"] = {"error": str(error).partition("\n")[0] or "no response"}
+
+    async def _run_sinks(self) -> None:
+        from actors.sinks.supervisor import RELOADED, supervise_sinks
+
+        if self._is_recorded:  # the sinks find the coordinator by its record
+            await supervise_sinks(
+                self._config, self._run, lambda: self._in_thread(self._store.documents.get, RELOADED), log.warning
+            )
 
     async def _serve_page(self) -> None:
         """Run the web process until cancelled."""

@@ -290,6 +290,32 @@ class Admin:
         arguments = {"document": document, "failed": failed, "revision": revision}
         return await self._request("users", {name: value for name, value in arguments.items() if value is not None})
 
+    async def sinks(self, report: Document | None = None) -> Document:
+        """Return the sink process's latest report: its `pid`, the `revision` of its settings, and its `sinks` by name.
+
+        Args:
+            report: A new report, which only the sink process gives.
+        """
+        return await self._request("sinks", {"report": report})
+
+    async def end_sink_sessions(self, kept: Sequence[str]) -> Document:
+        """End the durable sessions of all sinks except those with these client ids.
+
+        Returns:
+            A dict with the queue length of each `ended` session by client id, the number of sessions that are still
+                connected or migrating (`busy`), and the unreachable (`missing`) connection points.
+        """
+        return await self._request("end_sink_sessions", kept)
+
+    async def resend(self, letters: Sequence[bytes]) -> dict[str, int]:
+        """Append dead letters, given as their JSON lines, to the queues of their durable sessions.
+
+        Returns:
+            The number of letters for each outcome: resent, unsubscribed, not_permitted, queue_full or moving. Letters
+                whose session was not found are not counted.
+        """
+        return await self._request("resend", [msgspec.Raw(line) for line in letters])
+
     async def conditions(self) -> list[Document]:
         """Return the defined conditions and shared rules, sorted by name.
 
@@ -356,7 +382,7 @@ class Admin:
                 return operation
         raise KittiwakeError(f"the coordinator knows no operation {number} any more")
 
-    async def _request(self, command: str, arguments: Document) -> Document:
+    async def _request(self, command: str, arguments: object) -> Document:
         answer = await self._ask(OperatorRequest(command, msgspec.json.encode(arguments)))
         assert isinstance(answer, Answer), f"{type(answer).__name__} instead of an Answer"
         if answer.error:

@@ -182,14 +182,20 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 
 async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | None) -> None:
     from actors.launch import launch
+    from actors.sinks.supervisor import running_sinks
     from actors.web.addresses import address_lines
     from actors.web.child import web_child
     from actors.web.listening import check_page
 
     begun_s = time.monotonic()
     check_page(config)
-    async with launch(config, fresh=fresh, say=report) as broker, web_child(config, report) as page:
+    async with (
+        launch(config, fresh=fresh, say=report) as broker,
+        web_child(config, report) as page,
+        contextlib.AsyncExitStack() as stack,
+    ):
         signals.arm()
+        await stack.enter_async_context(running_sinks(config, report))
         place = short_path(config.directory) if config.store.url is None else "the store"
         _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
@@ -240,6 +246,7 @@ async def _settled_status(config: Config, broker: Broker) -> dict[str, Any]:
             not {"store_unknown", "ray_unknown"}.isdisjoint(risks)
             or ("no_standby" in risks and has_machine_for_standby)
             or (config.web.enabled and "web" not in environment)
+            or any(one["state"] == "starting" for one in status.get("sinks", {}).values())
         )
         if not is_starting or time.monotonic() > deadline:
             return status

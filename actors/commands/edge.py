@@ -32,9 +32,10 @@ def edge(file: str | None, config_path: str | None, port: int | None, directory:
 
 async def _serve(config: Config, fresh: bool) -> None:
     from actors.edge.broker import single_process_broker
+    from actors.sinks.supervisor import running_sinks
 
     begun_s = time.monotonic()
-    async with single_process_broker(config, fresh=fresh, report=report) as broker:
+    async with single_process_broker(config, fresh=fresh, report=report) as broker, running_sinks(config, report):
         for endpoint in broker.endpoints:
             click.echo(endpoint)
         took_s = time.monotonic() - begun_s

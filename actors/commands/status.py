@@ -93,10 +93,23 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *waiting_lines(view.status),
             *output_line(view.status, config),
             *retained_line(view.status),
+            *sink_lines(view.status),
             *local_users_warning(config),
             *([f"the users are unchanged: {failed}"] if failed else []),
         ]
     )
+
+
+def sink_lines(document: Mapping[str, Any]) -> list[str]:
+    """Return a line for each sink that is not delivering, or has not delivered everything."""
+    lines = []
+    for name, one in document.get("sinks", {}).items():
+        lost = one.get("dead_letters", 0) + one.get("dropped", 0)
+        if lost or one["state"] not in ("running", "disabled"):
+            losses = f", and {plural(lost, 'notification')} went undelivered" if lost else ""
+            state = "has failed" if one["state"] == "failed" else f"is {one['state']}"
+            lines.append(f"sink {name} {state}{losses}; see `kittiwake sink list`")
+    return lines
 
 
 def machine_lines(document: Mapping[str, Any]) -> list[str]:

@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from actors.commands.choosing import chosen_config, given_config
+from actors.commands.choosing import given_config
+from actors.commands.dead_letters import print_letters
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, config_option
 from cluster.config import load_config
@@ -73,14 +74,11 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
 @cluster_option
 @click.option("--slot", type=click.IntRange(0, 2046), metavar="SLOT", help="Only those of this connection point.")
 def dead_letters(config_path: str | None, slot: int | None) -> None:
-    """Print the notifications that reached their delivery limit, as JSON lines.
+    """Print the dead letters as JSON lines, like `kittiwake dead-letters list`.
 
     The lines are ordered by connection point, and then from oldest to newest. The cluster need not be running.
 
     \b
     kittiwake store dead-letters --config cluster.yaml
     """
-    from actors.storage.session_stores import read_dead_letters
-
-    for line in read_dead_letters(chosen_config(config_path), slot):
-        click.echo(line)
+    print_letters(config_path, slot)

@@ -155,6 +155,7 @@ def _export_cluster(
     def series() -> Iterator[Series]:
         gauges = clocked.waiting.gauges() | machine.gauges() | measures.totals()
         yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
+        yield from machine.sinks.series()
         yield from more()
 
     def targets() -> bytes | None:

@@ -3,4 +3,11 @@
 consumer    the loop that reads a durable session, writes to a destination, retries and acknowledges
 urls        which URLs and addresses a webhook may reach
 sender      sends one HTTP request, and classifies the response
+messages    a notification's id, values and text
+files       reads secrets
+webhook, apprise, postgres, kafka
+            the destinations; each is imported only if a sink needs its library
+sink        one sink: its client, subscription and destination
+__main__    the process that runs all sinks
+supervisor  starts that process, and restarts it with reloaded settings
 """

@@ -18,7 +18,8 @@ import random
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
-from typing import Literal
+from itertools import islice
+from typing import Literal, Self
 
 import msgspec
 
@@ -34,6 +35,9 @@ LANES = 16
 MAX_DELIVER = 1 << 20
 """The `max_deliver` for a consumer's client, so that restarts during an outage create no dead letters."""
 ERROR_CHARACTERS = 240
+LOG_INTERVAL_S = 60
+IDLE_S = 0.5
+"""If no notification arrives for this long, the session's queue counts as empty."""
 
 log = logging.getLogger("kittiwake")
 
@@ -58,7 +62,7 @@ class Destination(abc.ABC):
     """The receiver of a consumer's notifications."""
 
     batch_size = 1
-    """Maximum notifications per call of `write`."""
+    """Maximum notifications per call of `write`. It must be 1 if `order_key` is overridden."""
     give_up_s = math.inf
     """How long after the first attempt a failing write turns its notifications into dead letters."""
 
@@ -78,6 +82,12 @@ class Destination(abc.ABC):
         """Release the destination's connections."""
         return
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
 
 class Progress(msgspec.Struct):
     """The state and the counters of a consumer."""
@@ -89,17 +99,17 @@ class Progress(msgspec.Struct):
     dead_letters: int = 0
     dropped: int = 0
     """The number of notifications that the broker dropped, because the session's queue was full."""
-    waiting_since: float | None = None
-    """When the cluster accepted the oldest notification that is being written, in Unix seconds."""
+    lag_s: float = 0.0
+    """How long ago the cluster accepted the oldest notification that is being written."""
     last_success: float | None = None
     last_failure: float | None = None
     error: str = ""
     """The latest error, which is kept after a later success."""
 
     def record_failure(self, name: str, error: object) -> None:
-        """Count a failure, and log it unless it repeats the previous one without a success in between."""
+        """Count a failure, and log it unless another was logged in the current LOG_INTERVAL_S."""
         text = "".join(one if one.isprintable() else " " for one in str(error)[:ERROR_CHARACTERS])
-        if text != self.error or (self.last_success or 0) > (self.last_failure or 0) + 60:
+        if self.last_failure is None or time.time() // LOG_INTERVAL_S != self.last_failure // LOG_INTERVAL_S:
             log.warning("%s: %s", name, text)
         self.failures += 1
         self.error, self.last_failure = text, time.time()
@@ -130,7 +140,9 @@ class Consumer:
         self._lanes: dict[int, deque[Notification]] = {}
         """The unacknowledged notifications of each lane that has a running task."""
         self._failing: set[int] = set()
-        self._dropped = 0
+        self._dropped = self._writes = 0
+        self._written_time = 0.0
+        """When the cluster accepted the notification that was written last."""
 
     async def run(self) -> None:
         """Deliver notifications until the client is closed.
@@ -161,25 +173,35 @@ class Consumer:
             self._lanes.clear()
 
     def refresh(self) -> None:
-        """Update the fields of `progress` that are computed on demand: `dropped` and `waiting_since`."""
+        """Update the fields of `progress` that are computed on demand: `dropped` and `lag_s`."""
         dropped = sum(count for reason, count in self._client.dropped.items() if reason != "rejected")
         self.progress.dropped += dropped - self._dropped
         self._dropped = dropped
-        oldest = (queue[0].time or queue[0].at for queue in self._lanes.values() if queue)
-        self.progress.waiting_since = min(oldest, default=None)
+        ages_s = (time.time() - (queue[0].time or queue[0].at) for queue in self._lanes.values() if queue)
+        self.progress.lag_s = max([0.0, *ages_s])
+
+    async def catch_up(self) -> None:
+        """Wait until the notifications that are queued now have been written."""
+        begun_s, writes = time.time(), -1
+        while self._written_time < begun_s and (self._lanes or writes != self._writes or not self._client.connected):
+            writes = self._writes
+            await asyncio.sleep(IDLE_S)
 
     async def _drain(self, lane: int) -> None:
         queue, progress = self._lanes[lane], self.progress
         while queue:
-            batch = [one for one, _ in zip(queue, range(self._destination.batch_size), strict=False)]
+            batch = list(islice(queue, self._destination.batch_size))
             rejected = await self._write(lane, batch)
             for notification in batch:
                 queue.popleft()
                 if notification.position in rejected:
-                    progress.record_failure(self._name, f"dead letter: {rejected[notification.position]}")
-                    await notification.reject(progress.error.removeprefix("dead letter: "))
-                else:
-                    await notification.ack()
+                    await notification.reject(rejected[notification.position])
+            # Only a destination with one lane writes batches, so no earlier notification is outstanding.
+            await batch[-1].ack(upto=len(batch) > 1)
+            self._writes += 1
+            self._written_time = batch[-1].time
+            if rejected:
+                progress.record_failure(self._name, f"dead letter: {next(iter(rejected.values()))}")
             progress.dead_letters += len(rejected)
             if len(rejected) < len(batch):
                 progress.delivered += len(batch) - len(rejected)

@@ -135,7 +135,10 @@ def internal_client(config: Config, name: str, **options: Any) -> Client:
     def secret() -> str:  # read for each connection, because it changes when the cluster restarts
         return internal_secret(bytes.fromhex(run_file_of(config).secret))
 
-    return local_client(config, user=INTERNAL_USER, password=secret, client_id=f"{INTERNAL_USER}/{name}", **options)
+    port, client_id = config.client_port, f"{INTERNAL_USER}/{name}"
+    if port.tls is None and not is_loopback(port.host) and not has_users(config):
+        return local_client(config, client_id=client_id, **options)  # the secret would cross the network in clear
+    return local_client(config, user=INTERNAL_USER, password=secret, client_id=client_id, **options)
 
 
 async def _any_address(config: Config) -> str:

@@ -5,6 +5,7 @@ listeners   the settings of the client ports and of MQTT
 machines    the settings of Ray, the lanes and the store
 web         the settings of the web interface
 ngsi        the settings of the NGSI-v2 API
+sinks       the settings of webhooks and other sinks
 base        the base class of all sections
 documents   convert any YAML file to typed settings, with readable errors
 checks      find settings that contradict each other

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from cluster.config.listeners import ListeningPort
 from cluster.config.ports import MAIN_PORTS, port_collisions
 from cluster.config.sections import MAX_SLOTS, Config
+from cluster.config.sinks import SINKS_MAX, sink_errors
 from cluster.errors import FilterError, RefusedError
 from cluster.loopback import is_loopback
 from cluster.messages import MAIN_LISTENER, SDK_LISTENER
@@ -32,6 +33,31 @@ def wrong_conditions(config: Config) -> Iterator[tuple[str, str]]:
             check_sources(known[name], known)
         except RefusedError as error:
             yield name, str(error)
+
+
+def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield the path and the reason for each error in the sinks."""
+    from cluster.folding.subscription import read_lifetime, read_subscription
+    from cluster.language.context import names_in
+    from cluster.language.filter import read_filter
+    from cluster.past import split_past
+
+    if len(config.sinks) > SINKS_MAX:
+        yield ("sinks",), f"more than {SINKS_MAX} sinks"
+    for name, sink in config.sinks.items():
+        yield from ((("sinks", name, *path), reason) for path, reason in sink_errors(name, sink))
+        text, path = sink.subscription, ("sinks", name, "filter")
+        try:
+            if names_in(text):
+                raise FilterError("a sink's filter cannot have $names")
+            read_filter(read_subscription(text, config.filter_limits)[0], config.filter_limits)
+            past = split_past(text)[1]
+            if (past is not None and past.before) or read_lifetime(text)[0] is not None:
+                yield path, "a sink does not end, so it cannot have 'before' or 'lifetime'"
+            if past is not None and config.output.path is None:
+                yield path, "the past is stored only with output.path"
+        except FilterError as error:
+            yield path, str(error)
 
 
 def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:

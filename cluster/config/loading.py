@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from cluster.config.checks import contradictions, wrong_conditions
-from cluster.config.documents import path_of, place_of, read_lines, read_yaml, settings_from
+from cluster.config.checks import contradictions, wrong_conditions, wrong_sinks
+from cluster.config.documents import path_of, place_of, problem_at, read_lines, read_yaml, settings_from
 from cluster.config.listeners import MqttDevices, TlsFiles
 from cluster.config.machines import LaneTls
 from cluster.config.sections import DATA_FILE, LOCAL_OUTPUT, ChainedCondition, Config
+from cluster.config.sinks import Sink, with_resolved_files
 from cluster.config.web import SHIPPED_OUTLINES
 from cluster.errors import ConfigError
 
@@ -52,6 +53,9 @@ def config_from(
     for name, given in conditions.items() if isinstance(conditions, dict) else ():
         if not isinstance(given, str):  # validated separately, because msgspec's errors omit dict keys
             settings_from(given, ChainedCondition, source, lines, ("conditions", name))
+    sinks = document.get("sinks") if isinstance(document, dict) else None
+    for name, given in sinks.items() if isinstance(sinks, dict) else ():
+        settings_from(given, Sink, source, lines, ("sinks", name))
     config = settings_from({} if document is None else document, Config, source, lines)
     found = [
         f"{place_of(source, lines, path_of(name))}{name}: {text}" for name, text in contradictions(config, guarded)
@@ -60,6 +64,7 @@ def config_from(
         f"{place_of(source, lines, ('conditions', name))}conditions.{name}: {text}"
         for name, text in (wrong_conditions(config) if config.conditions else ())
     ]
+    found += [problem_at(source, lines, *one) for one in (wrong_sinks(config) if config.sinks else ())]
     if found:
         raise ConfigError("\n".join(found))
     return config
@@ -113,7 +118,8 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     store = msgspec.structs.replace(config.store, password_file=from_folder(config.store.password_file))
     config = msgspec.structs.replace(config, lanes=lanes, store=store, ngsi=ngsi)
     output = msgspec.structs.replace(config.output, credentials_file=from_folder(config.output.credentials_file))
-    config = msgspec.structs.replace(config, output=output)
+    sinks = {name: with_resolved_files(sink, from_folder) for name, sink in config.sinks.items()}
+    config = msgspec.structs.replace(config, output=output, sinks=sinks)
     listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]
     config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, listeners=listeners))
     if devices := config.mqtt.devices:

@@ -25,6 +25,7 @@ from cluster.config.listeners import (
 )
 from cluster.config.machines import LaneSettings, RaySettings, StoreSettings
 from cluster.config.ngsi import NgsiSettings
+from cluster.config.sinks import Sink
 from cluster.config.web import WebSettings
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.loopback import is_loopback
@@ -393,6 +394,8 @@ class Config(Settings, frozen=True):
     null uses `users.yaml` in the data directory; if that does not exist, there is no access control.
     conditions: Named rules that the cluster runs and whose results it publishes: `NAME: FILTER then RULE`, or `NAME:
     {of: OTHER, filter: FILTER then RULE}`.
+    sinks: Webhooks, PostgreSQL tables and Kafka topics that receive what a filter matches, by name: `NAME: {filter:
+    FILTER, webhook: {url: URL}}`.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -417,6 +420,7 @@ class Config(Settings, frozen=True):
     conditions: dict[str, str | ChainedCondition] = {}
     lanes: LaneSettings = LaneSettings()
     store: StoreSettings = StoreSettings()
+    sinks: dict[str, Sink] = {}
     ngsi: NgsiSettings = NgsiSettings()
 
     @property

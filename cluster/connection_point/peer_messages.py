@@ -9,6 +9,7 @@ import msgspec
 
 from cluster.connection_point.clients.forwarded_clients import ForwardedClients
 from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.durable.operator_requests import change_sessions
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained
@@ -26,6 +27,7 @@ from cluster.messages import (
     BringSession,
     BrokerMetrics,
     Changed,
+    ChangeSessions,
     ClientBegan,
     Commit,
     ConditionAnswer,
@@ -202,6 +204,8 @@ class PeerMessages:
                 )
             case ListUnreadPayloads(question):
                 self._out.append(Send(peer, Explained(question, msgspec.json.encode(parts.payloads.losses.report()))))
+            case ChangeSessions():
+                change_sessions(message, self._table, parts.resident_sessions, parts.durable_sessions, self._out)
             case ListUsage():
                 self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))
             case Drain():

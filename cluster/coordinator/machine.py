@@ -44,10 +44,11 @@ from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.repairs import Repairs
-from cluster.coordinator.requests import Autoscaler, OperatorRequests
+from cluster.coordinator.requests import FORWARDED, Autoscaler, OperatorRequests
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.sinks import SinkReports
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.stored_state import Operation, StoredState
@@ -147,7 +148,10 @@ class Coordinator:
         self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
-        self._requests = OperatorRequests(shared, operations, scaling, queries, users, conditions, self.drains)
+        self.sinks = SinkReports(shared, config.sinks)
+        self._requests = OperatorRequests(
+            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks
+        )
         self._cold = cold
         self._name = config.name
         self.environment: dict[str, object] = {}
@@ -212,7 +216,7 @@ class Coordinator:
         match event:
             case Received(peer, StatusRequest()):
                 shared.out.append(Send(peer, Status(msgspec.json.encode(self.status()))))
-            case Received(peer, OperatorRequest("why" | "clients" | "usage" | "payloads") as request):
+            case Received(peer, OperatorRequest() as request) if request.command in FORWARDED:
                 self._requests.pass_on(peer, request)
             case Received(peer, OperatorRequest() as request):
                 answer = self._requests.answer(request, self.autoscaler)
@@ -323,6 +327,8 @@ class Coordinator:
         """Return the cluster's status as a JSON document with one row per broker process."""
         document = self._status.document(self.process, self.metrics_address) | {"users": self._users.state()}
         document["drains"] = self.drains.all_progress()
+        if sinks := self.sinks.answer()["sinks"]:
+            document["sinks"] = sinks
         return document | {"environment": self.environment} if self.environment else document
 
     def observed(self) -> Observed:

@@ -6,6 +6,7 @@ fails or does not reply within ANSWER_MS, the operator receives an error that na
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,6 +19,7 @@ from cluster.coordinator.target import TargetError
 from cluster.messages import (
     CONNECTION_POINT,
     Answer,
+    ChangeSessions,
     Explain,
     Explained,
     Instruction,
@@ -30,6 +32,7 @@ from cluster.messages import (
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.users.usage import Usage
+from cluster.wire.dead_letters import Letter
 
 ANSWER_MS = 2_000
 """The timeout for a connection point's reply; shorter than the timeout of the operator's command."""
@@ -139,10 +142,18 @@ class Queries:
         """Start a `payloads` query. `points` maps each connection point to the reason it is unreachable, or None."""
         return self._ask_all(operator, ListUnreadPayloads(self._asked + 1), _joined_payloads, points, now_ms)
 
+    def change_sessions(
+        self, operator: Peer, command: str, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
+    ) -> list[Instruction]:
+        """Start a `resend` or `end_sink_sessions` request. Raises msgspec.DecodeError."""
+        msgspec.json.decode(arguments, type=list[Letter] if command == "resend" else set[str])
+        joined = _joined_outcomes if command == "resend" else _joined_ends
+        return self._ask_all(operator, ChangeSessions(self._asked + 1, command, arguments), joined, points, now_ms)
+
     def _ask_all(
         self,
         operator: Peer,
-        query: ListClients | ListUnreadPayloads | ListUsage,
+        query: ChangeSessions | ListClients | ListUnreadPayloads | ListUsage,
         joined: Callable[[list[str], list[Document]], Document],
         points: Mapping[Peer, str | None],
         now_ms: int,
@@ -191,6 +202,15 @@ class Queries:
 
 def _joined_facts(answers: list[Document]) -> Document:
     return {name: facts for answer in answers for name, facts in answer.items()}
+
+
+def _joined_outcomes(missing: list[str], answers: list[Document]) -> Document:
+    return dict(sum(map(Counter, answers), Counter()))
+
+
+def _joined_ends(missing: list[str], answers: list[Document]) -> Document:
+    ended = {client_id: count for answer in answers for client_id, count in answer["ended"].items()}
+    return {"ended": ended, "busy": sum(answer["busy"] for answer in answers), "missing": missing}
 
 
 def _joined_usage(missing: list[str], answers: list[Document]) -> Document:

@@ -14,6 +14,7 @@ from cluster.coordinator.queries import Queries
 from cluster.coordinator.referrals import ReferralDistribution
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.sinks import SinkReports
 from cluster.coordinator.target import TargetError
 from cluster.coordinator.users import UserDistribution
 from cluster.errors import KittiwakeError
@@ -23,6 +24,8 @@ from cluster.metrics.busiest import document as busiest_document
 from cluster.metrics.busiest import ranked
 
 BUSIEST_MAX = 50
+FORWARDED = ("why", "clients", "usage", "payloads", "resend", "end_sink_sessions")
+"""The commands that the connection points answer."""
 
 Autoscaler = Callable[[dict[str, Any]], dict[str, Any]]
 """The handler for operator requests to the autoscaler. Raises KittiwakeError."""
@@ -40,6 +43,7 @@ class OperatorRequests:
         users: UserDistribution,
         conditions: ConditionKeeper,
         drains: Drains,
+        sinks: SinkReports,
     ) -> None:
         self._shared = shared
         self._operations = operations
@@ -48,6 +52,7 @@ class OperatorRequests:
         self._users = users
         self._conditions = conditions
         self._drains = drains
+        self._sinks = sinks
         self.referrals = ReferralDistribution(shared)
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
@@ -78,6 +83,8 @@ class OperatorRequests:
                     document = self._conditions.answer(request.arguments)
                 case "burst":
                     document = self.referrals.answer(request.arguments)
+                case "sinks":
+                    document = self._sinks.answer(arguments.get("report"))
                 case "users":
                     document = self._users.answer(request.arguments)
                 case _:
@@ -95,6 +102,8 @@ class OperatorRequests:
                 asked = self._queries.ask_for_usage(operator, points, shared.now_ms)
             elif request.command == "payloads":
                 asked = self._queries.ask_for_payloads(operator, points, shared.now_ms)
+            elif request.command in ("resend", "end_sink_sessions"):
+                asked = self._queries.change_sessions(operator, request.command, arguments, points, shared.now_ms)
             elif request.command == "clients":
                 asked = self._queries.ask_for_clients(operator, arguments, points, shared.now_ms)
             else:

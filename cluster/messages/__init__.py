@@ -169,6 +169,7 @@ from cluster.messages.membership import (
 )
 from cluster.messages.operators import (
     Answer,
+    ChangeSessions,
     Explain,
     Explained,
     ListClients,
@@ -316,6 +317,7 @@ __all__ = [
     "BringSession",
     "Broadcast",
     "BrokerMetrics",
+    "ChangeSessions",
     "ChangeSubscriptions",
     "Changed",
     "ClientBegan",

@@ -65,6 +65,17 @@ class ListUnreadPayloads(Message, frozen=True, array_like=True, tag=126, gc=Fals
     question: int
 
 
+class ChangeSessions(Message, frozen=True, array_like=True, tag=200, gc=False):
+    """Coordinator to connection point: carry out an operator's request for the durable sessions that it stores."""
+
+    question: int
+    """The query id, echoed in the reply."""
+    command: str
+    """`resend` or `end_sink_sessions`."""
+    arguments: bytes
+    """The request's JSON arguments, which the coordinator has validated."""
+
+
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
     """Connection point to coordinator: the JSON reply to an operator's query, such as `why` or `clients`."""
 
@@ -81,5 +92,6 @@ OperatorMessage = (
     | ListClients
     | ListUnreadPayloads
     | ListUsage
+    | ChangeSessions
     | Explained
 )

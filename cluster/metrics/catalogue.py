@@ -263,7 +263,7 @@ DELIVERY = (
     _counter(
         "dead_letters",
         CONNECTION_POINT,
-        "Notifications moved to the dead-letter file after reaching the delivery limit without an acknowledgement.",
+        "Notifications moved to the dead-letter file, because they were rejected or reached the delivery limit.",
     ),
     _gauge(
         "notifications_queued",
@@ -561,6 +561,33 @@ OUTPUT = (
     _gauge("output_pending_rows", EXIT_POINT, "Rows submitted to the output and not yet committed."),
 )
 
+SINKS = (
+    _gauge(
+        "sink_up",
+        COORDINATOR,
+        "1 while a sink is running normally, and 0 while it cannot deliver.",
+        "up",
+        None,
+        ("sink",),
+    ),
+    _gauge(
+        "sink_lag_seconds",
+        COORDINATOR,
+        "Age of the oldest notification that a sink is writing.",
+        "lag_s",
+        None,
+        ("sink",),
+    ),
+    _counter("sink_failures", COORDINATOR, "Failed attempts of a sink.", "failures", labels=("sink",)),
+    _counter(
+        "sink_notifications",
+        COORDINATOR,
+        "Notifications of a sink, by outcome: `delivered`, `dead_letter`, or `dropped` before the sink received them.",
+        {"delivered": "delivered", "dead_letter": "dead_letters", "dropped": "dropped"},
+        labels=("sink", "outcome"),
+    ),
+)
+
 AUTOSCALER = (
     _gauge(
         "desired_replicas",
@@ -618,6 +645,7 @@ METRICS: tuple[Metric, ...] = (
     *STATE,
     *CLUSTER,
     *OUTPUT,
+    *SINKS,
     *AUTOSCALER,
 )
 BY_NAME: Mapping[str, Metric] = {metric.name: metric for metric in METRICS}

@@ -222,6 +222,7 @@ TOPICS = {
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
         Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
         Topic("conditions", "Conditions", "kittiwake condition"),
+        Topic("sinks", "Sinks and dead letters", "kittiwake (sink|dead-letters)"),
         Topic("diagnosis", "Diagnosing filters", "kittiwake (check|why|busiest)"),
         Topic("analyse", "Analyses", "kittiwake analyse"),
         Topic("output", "Matched output", "kittiwake output"),

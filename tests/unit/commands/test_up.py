@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import actors.launch
+import actors.sinks.supervisor
 import actors.web.addresses
 import actors.web.child
 from actors.commands import broker as module
@@ -49,6 +50,7 @@ class Launched:
         self.broker: Any = Broker()
         monkeypatch.setattr(actors.launch, "launch", self._launch)
         monkeypatch.setattr(actors.web.child, "web_child", lambda config, say: nullcontext(SimpleNamespace(url=PAGE)))
+        monkeypatch.setattr(actors.sinks.supervisor, "running_sinks", lambda config, log: nullcontext())
         monkeypatch.setattr(actors.web.addresses, "new_key", lambda config: "KEY")
         monkeypatch.setattr(module, "WATCH_S", 0)
         monkeypatch.setattr(module, "in_container", lambda: False)

@@ -1,0 +1,107 @@
+"""`kittiwake dead-letters`: lists the notifications that durable sessions gave up on, and queues them again."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterator
+
+import click
+import msgspec
+
+from actors.commands.choosing import chosen_config
+from actors.commands.failures import CommandFailure
+from actors.commands.options import cluster_option, plural
+from actors.commands.running import run
+from cluster.config import Config
+from cluster.config.sinks import sink_of
+from cluster.wire.dead_letters import Letter, pending_letters
+
+REQUEST_BYTES = 256 << 10
+OBSTACLES = {
+    "no_session": "the durable session has ended, or its connection point is down",
+    "unsubscribed": "their subscription is closed",
+    "not_permitted": "the user may no longer receive them",
+    "queue_full": "the session's queue is half full; repeat the command later",
+    "moving": "the session is moving to another connection point; repeat the command",
+}
+
+
+@click.group("dead-letters", short_help="List and resend undeliverable notifications.")
+def dead_letters() -> None:
+    """Work with dead letters: the notifications that a durable client or a sink rejected or never acknowledged.
+
+    \b
+    kittiwake dead-letters list
+    kittiwake dead-letters resend chat
+    """
+
+
+def print_letters(config_path: str | None, slot: int | None = None, client: str | None = None) -> None:
+    for line in _letters(chosen_config(config_path), slot, client):
+        click.echo(line)
+
+
+def _letters(config: Config, slot: int | None, client: str | None) -> Iterator[bytes]:
+    from actors.storage.session_stores import read_dead_letters
+
+    lines = read_dead_letters(config)  # a letter may have been resent by another connection point
+    in_slot = None if slot is None else set(read_dead_letters(config, slot))
+    for line in pending_letters(lines):
+        owners: tuple[str | None, ...] = (None,)
+        with contextlib.suppress(msgspec.DecodeError):
+            client_id = msgspec.json.decode(line, type=Letter).client_id
+            owners = (None, client_id, sink_of(client_id))
+        if client in owners and (in_slot is None or line in in_slot):
+            yield line
+
+
+@dead_letters.command("list", short_help="Print the dead letters as JSON lines.")
+@click.argument("client", required=False)
+@cluster_option
+def list_letters(client: str | None, config_path: str | None) -> None:
+    """Print the dead letters that have not been resent, as JSON lines. The cluster need not be running.
+
+    CLIENT is a client id or the name of a sink.
+
+    \b
+    kittiwake dead-letters list chat
+    """
+    print_letters(config_path, client=client)
+
+
+@dead_letters.command(short_help="Deliver a client's dead letters again.")
+@click.argument("client")
+@cluster_option
+def resend(client: str, config_path: str | None) -> None:
+    """Append the dead letters of CLIENT, a client id or the name of a sink, to the queue of its durable session.
+
+    No other subscriber receives them, and the user's current permission applies. Exit code 1 if some remain.
+
+    \b
+    kittiwake dead-letters resend chat
+    """
+    config = chosen_config(config_path)
+    lines = list(_letters(config, None, client))
+    outcomes = run(lambda _: _resend(config, lines))
+    click.echo(f"resent {plural(outcomes.pop('resent', 0), 'dead letter')} of {client}")
+    if outcomes := +outcomes:
+        raise CommandFailure("\n".join(f"{count:,} not resent: {OBSTACLES[key]}" for key, count in outcomes.items()))
+
+
+async def _resend(config: Config, lines: list[bytes]) -> Counter[str]:
+    from actors.commands.admin_client import open_admin
+
+    admin = open_admin(config)
+    outcomes: Counter[str] = Counter()
+    first = size = 0
+    for end, line in enumerate(lines, 1):
+        size += len(line)
+        if size >= REQUEST_BYTES or end == len(lines):
+            outcomes.update(await admin.resend(lines[first:end]))
+            first, size = end, 0
+            if outcomes["queue_full"]:  # stop, so that later letters do not overtake these
+                outcomes["queue_full"] += len(lines) - end
+                break
+    outcomes["no_session"] = len(lines) - outcomes.total()
+    return outcomes

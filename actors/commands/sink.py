@@ -1,0 +1,143 @@
+"""`kittiwake sink`: shows, tests and reloads the sinks of a cluster."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from actors.commands.choosing import chosen_config, given_config, named_config
+from actors.commands.failures import CommandFailure
+from actors.commands.operations import duration, table
+from actors.commands.options import cluster_option, json_option
+from actors.commands.running import run
+from cluster.config import Config
+
+EXAMPLE = '{"test": true}'
+
+
+@click.group(short_help="Show, test and reload webhooks and other sinks.")
+def sink() -> None:
+    """Work with the sinks in a cluster's configuration: webhooks, Apprise, PostgreSQL and Kafka.
+
+    \b
+    kittiwake sink list
+    kittiwake sink test chat --config cluster.yaml
+    kittiwake sink reload --config cluster.yaml
+    """
+
+
+@sink.command("list", short_help="Show each sink's state, backlog and last error.")
+@cluster_option
+@json_option
+def list_sinks(config_path: str | None, as_json: bool) -> None:
+    """Show each sink's state, backlog and last error. The counters start with the sink process.
+
+    Exit code 1 if an enabled sink is not running normally.
+
+    \b
+    kittiwake sink list --json
+    """
+    config = chosen_config(config_path)
+    _show(run(lambda _: _read_sinks(config)), as_json)
+
+
+async def _read_sinks(config: Config) -> dict[str, dict[str, Any]]:
+    from actors.commands.admin_client import open_admin
+
+    admin = open_admin(config)
+    rows: dict[str, dict[str, Any]] = (await admin.sinks())["sinks"]
+    for row in rows.values():
+        clients = (await admin.clients(row["client_id"], "name", 1))["clients"] if "client_id" in row else []
+        row["queued"] = next((one["waiting"] for one in clients if one["client_id"] == row["client_id"]), None)
+    return rows
+
+
+def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
+    rows: list[tuple[str, ...]] = [
+        ("SINK", "KIND", "STATE", "QUEUED", "LAG", "DELIVERED", "DEAD LETTERS", "DROPPED", "LAST ERROR")
+    ]
+    for name, one in sinks.items():
+        keys = ("queued", "delivered", "dead_letters", "dropped")
+        queued, *counts = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
+        state = one["state"] + (", previous filter" if one.get("has_previous_filter") else "")
+        lag = duration(round(1000 * one["lag_s"])) if one.get("lag_s") else "-"
+        age = duration(max(0, round(1000 * (time.time() - (one.get("last_failure") or 0)))))
+        error = f"{age} ago: {one['error']}" if one.get("error") else ""
+        rows.append((name, one.get("kind", "-"), state, queued, lag, *counts, error))
+    click.echo(json.dumps(sinks, indent=2) if as_json else table(rows) if sinks else "this cluster has no sinks")
+    if any(one["state"] not in ("running", "disabled") for one in sinks.values()):
+        click.get_current_context().exit(1)
+
+
+@sink.command(short_help="Send an example to a sink's destination.")
+@click.argument("name")
+@click.argument("reading", default=EXAMPLE)
+@cluster_option
+def test(name: str, reading: str, config_path: str | None) -> None:
+    """Send READING, a JSON object, once to the destination of the sink NAME, whatever its filter.
+
+    With --config FILE, the cluster need not be running. For PostgreSQL, the transaction is rolled back.
+
+    \b
+    kittiwake sink test chat '{"truck": "T7", "temp": 9.5}' --config cluster.yaml
+    """
+    from actors.sinks.sink import open_destination
+    from actors.sinks.supervisor import sinks_in_use
+    from cluster.client import Notification
+    from cluster.client.core.attributes import AttributePacker
+
+    config = chosen_config(config_path)
+    sinks = config.sinks if _configuration_file(config_path) else sinks_in_use(config)
+    if name not in sinks:
+        raise CommandFailure(f"there is no sink {name!r}; the configuration has {', '.join(sinks) or 'none'}")
+    try:
+        payload = AttributePacker().pack(msgspec.json.decode(reading, type=dict[str, Any]))
+    except msgspec.DecodeError as error:
+        raise click.BadParameter(f"not a JSON object: {error}", param_hint="READING") from error
+    example = Notification(("kittiwake-sink-test", time.time_ns(), time.time_ns() // 1000), 1, payload, (), 0, None, 1)
+
+    async def send(_: object) -> str | None:
+        async with open_destination(name, sinks[name], None) as destination:
+            return (await destination.write([example])).get(example.position)
+
+    if (rejection := run(send)) is not None:
+        raise CommandFailure(f"the destination refuses this reading: {rejection}")
+    click.echo(
+        f"the destination of {name} accepted the example" + (", which was rolled back" * bool(sinks[name].postgres))
+    )
+
+
+@sink.command(short_help="Apply the sinks of a changed configuration file.")
+@cluster_option
+def reload(config_path: str | None) -> None:
+    """Restart the sink process with the sinks that are now in the configuration file. The cluster keeps running.
+
+    Files with secrets are read again, and paused sinks resume. The queue of a removed or renamed sink is deleted.
+
+    \b
+    kittiwake sink reload --config cluster.yaml
+    """
+    from actors.commands.admin_client import open_admin
+    from actors.sinks.supervisor import request_reload, wait_for_start
+
+    path = _configuration_file(config_path)
+    if path is None:
+        raise click.UsageError("name the configuration file with --config FILE")
+    config = named_config(path)
+    admin = open_admin(config)
+    revision = request_reload(config, config.sinks)
+    has_started = run(lambda _: wait_for_start(admin, revision))
+    if not has_started:
+        click.echo("the new settings are not fully in effect yet", err=True)
+    _show(run(lambda _: _read_sinks(config)), as_json=False)
+
+
+def _configuration_file(config_path: str | None) -> str | None:
+    """Return --config if it names a file, and not a running cluster."""
+    path = given_config(config_path)
+    return path if path is not None and Path(path).expanduser().is_file() else None

@@ -1,0 +1,25 @@
+"""Reads the files in which sinks keep their secrets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cluster.config.sinks import AppriseSink, PostgresSink, WebhookSink
+from cluster.errors import ConfigError
+
+
+def read_setting(path: str) -> str:
+    """Return a file's text without surrounding white space. Raises ConfigError if it is unreadable or empty."""
+    try:
+        text = Path(path).read_text(encoding="utf-8-sig").strip()
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path} is not UTF-8 text") from error
+    if not text:
+        raise ConfigError(f"{path} is empty")
+    return text
+
+
+def url_of(settings: WebhookSink | AppriseSink | PostgresSink) -> str:
+    return settings.url or "" if settings.url_file is None else read_setting(settings.url_file)

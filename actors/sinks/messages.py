@@ -1,0 +1,67 @@
+"""Converts a notification to what sinks send: its id, its values, and text from a template."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from hashlib import blake2b
+from typing import Any
+
+import msgspec
+
+from cluster.client import Notification
+from cluster.wire.results import SCOPE_ATTRIBUTE
+
+TEXT_BYTES = 4000
+"""Longer messages are truncated, because chat services refuse them or turn them into attachments."""
+MISSING = "?"
+"""Stands in a message for a value that the notification does not have."""
+
+_PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")
+
+
+def message_id(sink: str, notification: Notification) -> str:
+    """Return an id that is the same for every attempt to deliver a notification, also as a resent dead letter."""
+    one = notification
+    identity = (sink, one.publisher, one.instance, one.sequence, one.number, one.what, one.per, one.number and one.at)
+    return "msg_" + blake2b(msgspec.msgpack.encode(identity), digest_size=16).hexdigest()
+
+
+def values_of(notification: Notification) -> Mapping[str, Any]:
+    """Return the attributes, and for a rule's result also `what`, `at`, `key` and `since`, as a condition has."""
+    attributes = notification.attributes
+    if not notification.number:
+        return attributes
+    per = notification.per
+    facts = {
+        "what": notification.what,
+        "at": notification.at,
+        "key": ", ".join(map(str, per)) if isinstance(per, tuple) else per,
+        "since": notification.since,
+        "rank": notification.rank,
+    }
+    own = {name: value for name, value in attributes.items() if name != SCOPE_ATTRIBUTE}
+    return own | {name: value for name, value in facts.items() if value is not None}
+
+
+def iso_time(unix_s: float) -> str:
+    return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
+
+
+def render(template: str | None, sink: str, notification: Notification) -> str:
+    """Replace each `{NAME}` in a template by its value, in one pass. None lists all values."""
+    values = dict(values_of(notification))
+    if notification.number:
+        values |= {name: iso_time(at) for name, at in (("at", notification.at), ("since", notification.since)) if at}
+    if template is None:
+        text = f"{sink}: " + ", ".join(f"{name} = {_as_text(value)}" for name, value in values.items())
+    else:
+        values = {"sink": sink, "publisher": notification.publisher, "time": iso_time(notification.at)} | values
+        text = _PLACEHOLDER.sub(lambda found: _as_text(values.get(found[1])) if found[1] else found[0][0], template)
+    encoded = text.encode()
+    return text if len(encoded) <= TEXT_BYTES else encoded[: TEXT_BYTES - 3].decode(errors="ignore") + "..."
+
+
+def _as_text(value: object) -> str:
+    return MISSING if value is None else str(value).lower() if isinstance(value, bool) else str(value)

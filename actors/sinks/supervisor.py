@@ -1,0 +1,142 @@
+"""Runs the sink process for `kittiwake up`, `kittiwake edge`, or the coordinator of a detached cluster.
+
+`kittiwake sink reload` writes new settings to a file in the data directory, or for a detached cluster to the store,
+where the next coordinator finds them too. The supervisor then restarts the process. These settings name the run of the
+cluster that they are for, so a new start uses the configuration file again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from actors.child_process import ChildProcess
+from actors.commands.admin_client import admin_of, read_run_file
+from actors.sinks.sink import client_id_of
+from actors.startup.run_files import RunFile
+from actors.startup.run_record import locate
+from actors.storage.shared_store import open_store, read_document
+from cluster.admin import Admin
+from cluster.config import Config
+from cluster.config.sinks import Sink
+from cluster.errors import KittiwakeError
+
+RELOADED = "sinks.json"
+"""The name of the file or the store's document that has the reloaded settings."""
+POLL_S = 0.5
+START_S = 20.0
+"""How long to wait for the sinks to subscribe."""
+
+
+class Reloaded(msgspec.Struct):
+    run: str
+    """A hash of the secret of the cluster's run."""
+    revision: str
+    sinks: dict[str, Sink]
+
+
+def _run_id(run: RunFile) -> str:
+    return hashlib.sha256(run.secret.encode()).hexdigest()
+
+
+def request_reload(config: Config, sinks: dict[str, Sink]) -> str:
+    """Give a running cluster new sinks, and return the revision that they will report. Raises KittiwakeError."""
+    run = locate(config) if config.is_detached else read_run_file(config)
+    reloaded = Reloaded(_run_id(run), secrets.token_hex(4), sinks)
+    if config.is_detached:
+        with open_store(config) as store:
+            store.documents.put(RELOADED, msgspec.json.encode(reloaded))
+    else:
+        aside = config.directory / f"{RELOADED}.{reloaded.revision}"
+        with open(aside, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            file.write(msgspec.json.encode(reloaded))
+        aside.replace(config.directory / RELOADED)
+    return reloaded.revision
+
+
+def sinks_in_use(config: Config) -> dict[str, Sink]:
+    """Return the sinks of a running cluster, including reloaded ones. Raises KittiwakeError."""
+    run = locate(config) if config.is_detached else read_run_file(config)
+    document = read_document(config, RELOADED) if config.is_detached else _read_file(config)
+    return _wanted(document, Reloaded(_run_id(run), "", config.sinks)).sinks
+
+
+def _read_file(config: Config) -> bytes | None:
+    path = config.directory / RELOADED
+    return path.read_bytes() if path.exists() else None
+
+
+def _is_starting(row: dict[str, Any]) -> bool:
+    return row["state"] in ("starting", "down") or (row["state"] == "running" and row["has_previous_filter"])
+
+
+async def wait_for_start(admin: Admin, revision: str = "") -> bool:
+    """Wait until every sink of this revision has subscribed or failed. Return False after START_S."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(START_S):
+            while True:
+                with contextlib.suppress(KittiwakeError):
+                    report = await admin.sinks()
+                    if report["revision"] == revision and not any(map(_is_starting, report["sinks"].values())):
+                        return True
+                await asyncio.sleep(POLL_S / 10)
+    return False
+
+
+async def supervise_sinks(
+    config: Config, run: RunFile, read_reloaded: Callable[[], Awaitable[bytes | None]], log: Callable[[str], None]
+) -> None:
+    """Run the sink process while there are sinks, and end the sessions of removed sinks, until cancelled."""
+    admin, run_id = admin_of(run, config=config), _run_id(run)
+    revision: str | None = None
+    is_tidy = False
+    async with contextlib.AsyncExitStack() as process:
+        while True:
+            with contextlib.suppress(KittiwakeError, OSError):  # the store or the coordinator is unavailable
+                wanted = _wanted(await read_reloaded(), Reloaded(run_id, "", config.sinks))
+                if wanted.revision != revision:
+                    await process.aclose()
+                    revision, is_tidy = wanted.revision, False
+                    if wanted.sinks:
+                        settings = msgspec.structs.replace(config, sinks=wanted.sinks), revision
+                        await process.enter_async_context(ChildProcess("sink", ["actors.sinks"], [settings], log).run())
+                if not is_tidy:
+                    if not wanted.sinks:
+                        await admin.sinks({"revision": revision, "sinks": {}})
+                    result = await admin.end_sink_sessions([client_id_of(*one) for one in wanted.sinks.items()])
+                    for client_id, count in result["ended"].items():
+                        log(f"ended the session {client_id} of a removed sink; {count:,} notifications were queued")
+                    is_tidy = not result["busy"] and not result["missing"]
+            await asyncio.sleep(POLL_S)
+
+
+def _wanted(document: bytes | None, configured: Reloaded) -> Reloaded:
+    with contextlib.suppress(msgspec.DecodeError):  # left by another version, and therefore by another run
+        if document is not None and (reloaded := msgspec.json.decode(document, type=Reloaded)).run == configured.run:
+            return reloaded
+    return configured
+
+
+@contextlib.asynccontextmanager
+async def running_sinks(config: Config, log: Callable[[str], None]) -> AsyncIterator[None]:
+    """Run the sinks of a cluster that this process has started. The block is entered once they have subscribed."""
+
+    async def read_reloaded() -> bytes | None:
+        return _read_file(config)
+
+    run = read_run_file(config)
+    supervisor = asyncio.create_task(supervise_sinks(config, run, read_reloaded, log))
+    try:
+        if config.sinks and not await wait_for_start(admin_of(run, config=config)):
+            log("some sinks have not started yet; see `kittiwake sink list`")
+        yield
+    finally:
+        supervisor.cancel()
+        await asyncio.wait([supervisor])

@@ -1,0 +1,177 @@
+"""The settings of sinks, and the client ids of their durable sessions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Annotated, Literal, TypeVar
+
+from msgspec import Meta
+from msgspec.structs import asdict, replace
+
+from cluster.config.base import Settings
+
+SESSION_PREFIX = "_sink/"
+"""A sink's client id is `USER/_sink/NAME`."""
+SINKS_MAX = 100
+DESTINATIONS = ("webhook", "apprise", "postgres", "kafka")
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
+_SQL_TYPE = re.compile(r"[A-Za-z][A-Za-z0-9_ ]*(\(\d+(, ?\d+)?\))?")
+_SQL_NAME_BYTES = 63
+
+Seconds = Annotated[float, Meta(gt=0)]
+Section = TypeVar("Section", bound=Settings)
+
+
+class WebhookSink(Settings, frozen=True):
+    """Sends one HTTP POST per notification.
+
+    url: The endpoint, `http://...` or `https://...`.
+    url_file: A file with the URL, for a URL that is a secret.
+    format: `json`, or a plain-text message for `slack`, `teams` or `ntfy`.
+    text: The message, in which `{NAME}` stands for a value. null lists all values, and adds no text to `json`.
+    secret_file: A file with the signing secret. Several secrets, one per line, give several signatures.
+    headers: Further request headers.
+    headers_file: A file with further headers that are secret, one `Name: value` per line.
+    ca_file: A PEM file with the CA certificates to trust. null uses the system's trust store.
+    per: An attribute. Up to 16 requests are then in flight, in order for each of its values.
+    timeout_s: The time limit for a request.
+    give_up_s: How long a notification is retried before it becomes a dead letter.
+    """
+
+    url: str | None = None
+    url_file: str | None = None
+    format: Literal["json", "slack", "teams", "ntfy"] = "json"
+    text: str | None = None
+    secret_file: str | None = None
+    headers: dict[str, str] = {}
+    headers_file: str | None = None
+    ca_file: str | None = None
+    per: str | None = None
+    timeout_s: Seconds = 15.0
+    give_up_s: Seconds = 86_400.0
+
+
+class AppriseSink(Settings, frozen=True):
+    """Sends one message per notification through Apprise, to mail, SMS, Telegram and other services.
+
+    url: An Apprise URL, such as `mailtos://...`.
+    url_file: A file with that URL.
+    title: The message's title or subject, in which `{NAME}` stands for a value.
+    text: The message, in which `{NAME}` stands for a value. null lists all values.
+    give_up_s: How long a notification is retried before it becomes a dead letter.
+    """
+
+    url: str | None = None
+    url_file: str | None = None
+    title: str = "{sink}"
+    text: str | None = None
+    give_up_s: Seconds = 86_400.0
+
+
+class PostgresSink(Settings, frozen=True):
+    """Writes one row per notification, exactly once.
+
+    table: `TABLE` or `SCHEMA.TABLE`. A missing table or column is created.
+    url: The database, such as `postgresql://user@host/database`.
+    url_file: A file with the URL, for a URL with a password.
+    columns: The attributes that get a column of their own, with its SQL type.
+    """
+
+    table: str
+    url: str | None = None
+    url_file: str | None = None
+    columns: dict[str, str] = {}
+
+
+class KafkaSink(Settings, frozen=True):
+    """Produces one record per notification.
+
+    servers: The bootstrap servers, as `host:port,host:port`.
+    topic: The topic.
+    key: The record's key, in which `{NAME}` stands for a value.
+    options: Further librdkafka settings, such as `security.protocol`.
+    password_file: A file with the value of `sasl.password`.
+    """
+
+    servers: Annotated[str, Meta(min_length=1)]
+    topic: Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,249}\Z")]
+    key: str = "{publisher}"
+    options: dict[str, str | int | float | bool] = {}
+    password_file: str | None = None
+
+
+class Sink(Settings, frozen=True):
+    """A subscription and exactly one destination.
+
+    filter: A filter, optionally with a rule. `*` selects every reading.
+    user: The user whose permission applies. null lets the sink receive everything.
+    password_file: A file with that user's secret.
+    policy: What happens when the queue is full: `drop_oldest` never slows publishers, and `block` does.
+    enabled: false stops the delivery, and keeps the queue.
+    """
+
+    filter: str
+    user: str | None = None
+    password_file: str | None = None
+    policy: Literal["drop_oldest", "block"] = "drop_oldest"
+    enabled: bool = True
+    webhook: WebhookSink | None = None
+    apprise: AppriseSink | None = None
+    postgres: PostgresSink | None = None
+    kafka: KafkaSink | None = None
+
+    @property
+    def kind(self) -> str:
+        """The key of the destination, such as "webhook"."""
+        return next(key for key in DESTINATIONS if getattr(self, key) is not None)
+
+    @property
+    def subscription(self) -> str:
+        return re.sub(r"^\*(?=\s|$)", "true", self.filter.strip())
+
+
+def sink_of(client_id: str) -> str | None:
+    """Return the name of the sink that has this client id, or None if it is not a sink's."""
+    own = client_id.partition("/")[2]
+    return own.removeprefix(SESSION_PREFIX) if own.startswith(SESSION_PREFIX) else None
+
+
+def with_resolved_files(section: Section, resolve: Callable[[str], str | None]) -> Section:
+    """Apply `resolve` to every `*_file` setting of a section and its subsections."""
+    changes: dict[str, object] = {}
+    for key, value in asdict(section).items():
+        if isinstance(value, Settings):
+            changes[key] = with_resolved_files(value, resolve)
+        elif key.endswith("_file") and value is not None:
+            changes[key] = resolve(value)
+    return replace(section, **changes)
+
+
+def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield the path below `sinks.NAME` and the reason for each error in a sink's settings, except its filter."""
+    if not _NAME.fullmatch(name):
+        yield (), "a sink's name has 1 to 40 letters, digits, hyphens and underscores"
+    if sum(getattr(sink, key) is not None for key in DESTINATIONS) != 1:
+        yield (), f"needs exactly one of {', '.join(DESTINATIONS)}"
+    if (sink.user is None) != (sink.password_file is None):
+        yield (), "user and password_file must be set together"
+    for key, section in (("webhook", sink.webhook), ("apprise", sink.apprise), ("postgres", sink.postgres)):
+        if section is not None and (section.url is None) == (section.url_file is None):
+            yield (key,), "needs exactly one of url and url_file"
+    if sink.webhook is not None and not re.match("(?i)https?://", sink.webhook.url or "http://"):
+        yield ("webhook", "url"), "must begin with http:// or https://"
+    if sink.postgres is not None:
+        parts = sink.postgres.table.split(".")
+        if len(parts) > 2 or not all(map(_is_sql_name, parts)):
+            yield ("postgres", "table"), f"must be TABLE or SCHEMA.TABLE, each of 1 to {_SQL_NAME_BYTES} bytes"
+        for column, kind in sink.postgres.columns.items():
+            if not _is_sql_name(column) or column == "attributes":
+                yield ("postgres", "columns", column), f"a name has 1 to {_SQL_NAME_BYTES} bytes, and is not attributes"
+            if not _SQL_TYPE.fullmatch(kind):
+                yield ("postgres", "columns", column), f"{kind!r} is not a SQL type, such as text or float8"
+
+
+def _is_sql_name(name: str) -> bool:
+    return name.isprintable() and 0 < len(name.encode()) <= _SQL_NAME_BYTES

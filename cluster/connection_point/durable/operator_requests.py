@@ -1,0 +1,88 @@
+"""Changes durable sessions for an operator: queues dead letters again, and ends the sessions of removed sinks.
+
+The dead-letter file is append-only. A resent letter is therefore recorded by a further line, once the notification is
+back in the queue on disk. A crash in between leaves the letter listed, so it can be duplicated but not lost.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from cluster.config.sinks import sink_of
+from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.journal import DeadLetter
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
+from cluster.wire import columns
+from cluster.wire.dead_letters import Letter, resent_line
+
+Reply = Callable[[dict[str, Any]], None]
+
+
+def change_sessions(
+    request: ChangeSessions, table: ClientTable, resident: ResidentSessions, sessions: DurableSessions, out: Output
+) -> None:
+    def reply(document: dict[str, Any]) -> None:
+        out.append(Send(COORDINATOR_PEER, Explained(request.question, msgspec.json.encode(document))))
+
+    if request.command == "resend":
+        _resend(request.arguments, table, resident, reply)
+    else:
+        _end_sink_sessions(request.arguments, table, resident, sessions, reply)
+
+
+def _resend(arguments: bytes, table: ClientTable, resident: ResidentSessions, reply: Reply) -> None:
+    """Append dead letters to their sessions' queues, and reply with the number of letters for each outcome."""
+    outcomes: Counter[str] = Counter()
+    lines: list[bytes] = []
+    for letter in msgspec.json.decode(arguments, type=list[Letter]):
+        durable = resident.find(letter.client_id)
+        if durable is not None:
+            session = table.touched[durable.number] = table.sessions[durable.number]
+            outcome = _queue_again(session, letter)
+            outcomes[outcome] += 1
+            if outcome == "resent":
+                lines.append(resent_line(letter))
+
+    def record() -> None:
+        for line in lines:
+            resident.journal.write(DeadLetter(line))
+        resident.journal.then(lambda: reply(outcomes))
+
+    resident.journal.then(record)
+
+
+def _queue_again(session: Session, letter: Letter) -> str:
+    durable, permission = session.as_durable, session.permission
+    numbers = [number for number in letter.subscriptions if number in durable.subscriptions]
+    payload = msgspec.msgpack.encode(letter.attributes)
+    if durable.frozen_to is not None:
+        return "moving"
+    if not numbers:
+        return "unsubscribed"
+    if not permission.unrestricted_receive and not permission.admits(payload):
+        return "not_permitted"
+    run, packed = (letter.publisher, letter.instance, letter.time_us), columns.pack(columns.UINT32, numbers)
+    entry = OwedNotification(0, run, letter.sequence, packed, payload, False, facts=letter.rule_facts)
+    return "resent" if durable.resend(entry) else "queue_full"
+
+
+def _end_sink_sessions(
+    arguments: bytes, table: ClientTable, resident: ResidentSessions, sessions: DurableSessions, reply: Reply
+) -> None:
+    """End the sessions of all sinks except the listed ones. Connected and migrating sessions are counted as busy."""
+    kept = msgspec.json.decode(arguments, type=set[str])
+    removed = [one for one in resident if sink_of(one.client_id) and one.client_id not in kept]
+    idle = [one for one in removed if not one.window and one.frozen_to is None]
+    ended = {one.client_id: one.unsettled for one in idle}
+    for one in idle:
+        sessions.end(table.sessions[one.number])
+    reply({"ended": ended, "busy": len(removed) - len(idle)})

@@ -1,0 +1,64 @@
+"""Reads dead letters from their JSON lines, and finds those that have not been resent."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Any
+
+import msgspec
+
+from cluster.wire.frames import Facts
+
+RESENT = "resent"
+"""The `reason` of a line that records that an earlier line's letter was queued again."""
+
+Unsigned = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class Letter(msgspec.Struct, omit_defaults=True):
+    """One line of a dead-letter file."""
+
+    client_id: str
+    position: int
+    reason: str
+    publisher: str
+    sequence: Unsigned
+    time_us: Unsigned
+    instance: Unsigned = 0
+    deliveries: int = 0
+    error: str = ""
+    subscriptions: list[int] = msgspec.field(default_factory=list)
+    attributes: dict[str, bool | int | float | str | None] = msgspec.field(default_factory=dict)
+    facts: dict[str, Any] | None = None
+
+    def __post_init__(self) -> None:
+        self.rule_facts  # noqa: B018  validates them
+
+    @property
+    def rule_facts(self) -> Facts | None:
+        if self.facts is None:
+            return None
+        return msgspec.convert([self.facts[name] for name in Facts.__struct_fields__ if name in self.facts], Facts)
+
+
+def resent_line(letter: Letter) -> bytes:
+    marker = Letter(letter.client_id, letter.position, RESENT, letter.publisher, letter.sequence, letter.time_us)
+    return msgspec.json.encode(marker)
+
+
+def pending_letters(lines: Iterable[bytes]) -> list[bytes]:
+    """Return the lines of the letters that have not been resent, in order and without duplicates."""
+    pending: dict[object, bytes] = {}
+    resent = set()
+    for line in lines:
+        try:
+            one = msgspec.json.decode(line, type=Letter)
+        except msgspec.DecodeError:
+            pending[line] = line
+            continue
+        key = one.client_id, one.position, one.publisher, one.sequence, one.time_us
+        if one.reason == RESENT:
+            resent.add(key)
+        else:
+            pending[key] = line
+    return [line for key, line in pending.items() if key not in resent]

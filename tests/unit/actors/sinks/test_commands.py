@@ -1,0 +1,96 @@
+"""The configuration of sinks, their process, and the commands `sink` and `dead-letters`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+
+import pytest
+import yaml
+from click.testing import CliRunner
+
+from actors.cli import main
+from actors.edge.broker import single_process_broker
+from actors.sinks.supervisor import running_sinks
+from cluster.config import load_config
+from cluster.errors import ConfigError
+from tests.unit.actors.sinks.harness import Receiver, letters, numbered, publish, until
+
+HOOK = "webhook: {url: 'http://127.0.0.1/'}"
+
+
+@pytest.mark.parametrize(
+    ("sink", "message"),
+    [
+        ("{filter: n > 1}", "sinks.a: needs exactly one of webhook, apprise"),
+        ("{filter: n > 1, webhook: {ulr: x}}", r"sinks.a.webhook.ulr: no such key \(did you mean url"),
+        ("{filter: n > 1, webhook: {}}", "sinks.a.webhook: needs exactly one of url and url_file"),
+        ("{filter: n > 1, webhook: {url: 'file:///x'}}", "must begin with http"),
+        (f"{{filter: n >> 1, {HOOK}}}", "sinks.a.filter: "),
+        (f"{{filter: n > $limit, {HOOK}}}", "cannot have \\$names"),
+        (f"{{filter: n > 1 then lifetime 1h, {HOOK}}}", "does not end"),
+        (f"{{filter: n > 1 since 1h, {HOOK}}}", "only with output.path"),
+        (f"{{filter: n > 1, user: ana, {HOOK}}}", "must be set together"),
+        ("{filter: n > 1, postgres: {url: x, table: r, columns: {n: 'int; x'}}}", "columns.n: 'int; x' is not a SQL"),
+    ],
+)
+def test_a_wrong_sink_is_refused_with_its_line(tmp_path, sink, message):
+    (tmp_path / "c.yaml").write_text(f"sinks:\n  a: {sink}\n")
+    with pytest.raises(ConfigError, match=f"c.yaml:2: .*{message}"):
+        load_config(tmp_path / "c.yaml")
+
+
+def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
+    path, log = tmp_path / "c.yaml", []
+    monkeypatch.setattr("actors.commands.running.SIGNALS", ())  # the commands run in a thread
+
+    def configure(**sinks):
+        ports = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"enabled": False}}
+        path.write_text(yaml.safe_dump({"data_directory": "data", "sinks": sinks, **ports}))
+
+    async def kittiwake(*arguments, code=0):
+        arguments = [*arguments, "--config", str(path)]
+        result = await asyncio.to_thread(CliRunner().invoke, main, arguments, catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result.output
+
+    async def scenario():
+        async with Receiver(lambda request: 400 if request.attributes["n"] == 1 else 200) as receiver:
+            (tmp_path / "hook.url").write_text(receiver.url + "\n")
+            chat = {"filter": "exists n", "webhook": {"url_file": "hook.url", "give_up_s": "2h"}}
+            configure(chat=chat, broken={"filter": "*", "webhook": {"url_file": "missing.url"}})
+            assert "accepted the example" in await kittiwake("sink", "test", "chat", '{"n": -1}')
+            assert "status 400" in await kittiwake("sink", "test", "chat", '{"n": 1}', code=1)
+            async with single_process_broker(load_config(path)) as broker, running_sinks(broker.config, log.append):
+                reports = broker.coordinator.sinks
+                await publish(broker, numbered(3))
+                await until(lambda: letters(broker) and reports.answer()["sinks"]["chat"]["delivered"] == 2)
+                listed = await kittiwake("sink", "list", code=1)
+                assert "missing.url: No such file" in listed
+                assert "s3cret" not in listed
+                assert "sink broken has failed" in await kittiwake("status")
+                series = {(one.metric.name, *one.labels): one.value for one in reports.series()}
+                assert series["kittiwake_sink_notifications_total", "chat", "dead_letter"] == 1
+                assert (series["kittiwake_sink_up", "chat"], series["kittiwake_sink_up", "broken"]) == (1, 0)
+
+                os.kill(reports.answer()["pid"], signal.SIGKILL)
+                assert json.loads(await kittiwake("dead-letters", "list", "chat"))["attributes"] == {"n": 1}
+                receiver.respond = lambda _: 200
+                assert "resent 1 dead letter of chat" in await kittiwake("dead-letters", "resend", "chat")
+                assert "resent 0" in await kittiwake("dead-letters", "resend", "chat")
+                assert await kittiwake("store", "dead-letters") == ""
+                await until(lambda: receiver.numbers == [-1, 0, 2, 1])
+                assert receiver.requests[-1].headers["webhook-id"] == receiver.requests[-3].headers["webhook-id"]
+
+                configure(chat=chat, added={"filter": "exists m", "webhook": {"url": receiver.url}})
+                assert "added" in await kittiwake("sink", "reload")
+                await publish(broker, [{"m": 1}])
+                await until(lambda: len(log) == 2 and receiver.accepted[-1].attributes == {"m": 1})
+
+    asyncio.run(scenario())
+    assert log == [
+        "the sink process has ended (signal 9) and is started again",
+        "ended the session kittiwake/_sink/broken of a removed sink; 3 notifications were queued",
+    ]

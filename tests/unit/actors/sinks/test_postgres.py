@@ -1,0 +1,99 @@
+"""The PostgreSQL sink against a real server."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime
+
+import psycopg
+import pytest
+
+from actors.sinks.consumer import DeliveryError
+from actors.sinks.postgres import PostgresDestination
+from cluster.config.sinks import PostgresSink
+from tests.edge_broker import edge_broker
+from tests.unit.actors.sinks.harness import letters, notification, numbered, publish, running, until
+
+
+def query(url, statement):
+    with psycopg.connect(url, autocommit=True) as connection:
+        cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+
+def stored(url):
+    return [n for (n,) in query(url, "SELECT n FROM r ORDER BY n")]
+
+
+async def write(url, batch, session="s", table="r", columns=None, **options):
+    settings = PostgresSink(table, url, columns=columns or {"n": "bigint"})
+    async with PostgresDestination("a", settings, session, **options) as destination:
+        return await destination.write(batch)
+
+
+def batch(*limits, **more):
+    return [notification(n, n=n, **more) for n in range(*limits)]
+
+
+def test_redeliveries_and_a_second_process_write_nothing_twice(store_url):
+    async def scenario():
+        await write(store_url, batch(1, 4))
+        await asyncio.gather(*(write(store_url, batch(2, end)) for end in (9, 6, 3, 9)))
+
+    asyncio.run(scenario())
+    assert stored(store_url) == list(range(1, 9))
+
+
+def test_positions_that_are_used_again_are_not_skipped(store_url):
+    asyncio.run(write(store_url, batch(1, 3)))
+    asyncio.run(write(store_url, batch(1, 2), session="new"))
+    asyncio.run(write(store_url, batch(2, 3, time_us=1_800_000_000_000_000)))  # after a restore from a backup
+    assert stored(store_url) == [1, 1, 2, 2]
+
+
+def test_bad_rows_are_rejected_again_after_a_crash(store_url):
+    query(store_url, "CREATE TABLE r (n bigint CHECK (n <> 7) UNIQUE DEFERRABLE INITIALLY DEFERRED)")
+    rows = batch(1, 10)
+    rows[1:4] = notification(2, n="many"), notification(3, n=3, text="\0"), notification(4, n=1)
+    for _ in range(2):
+        rejected = asyncio.run(write(store_url, rows))
+        assert list(rejected) == [2, 3, 4, 7]
+        assert "bigint" in rejected[2]
+        assert stored(store_url) == [1, 5, 6, 8, 9]
+
+
+def test_names_and_values_stay_data(store_url):
+    odd, text = 'a"; %s --', "x\t\\N\n'); --"
+    columns = {odd: "text", "time": "timestamptz", "count": "integer", "door": "text", "absent": "float8", "j": "jsonb"}
+    one = notification(1, **{odd: text}, time=1_600_000_000_000, count=5.0, door=True, j="k", rest=text)
+    query(store_url, 'CREATE SCHEMA "s%"')
+    assert asyncio.run(write(store_url, [one], table="s%.My Table", columns=columns)) == {}
+    assert query(store_url, 'SELECT * FROM "s%"."My Table"') == [
+        ("p", 1, text, datetime.fromtimestamp(1_600_000_000, UTC), 5, "true", None, "k", {"rest": text})
+    ]
+
+
+def test_a_trial_leaves_nothing_behind(store_url):
+    assert asyncio.run(write(store_url, batch(1, 2), is_trial=True)) == {}
+    assert query(store_url, "SELECT to_regclass('r'), to_regclass('kittiwake_sinks')") == [(None, None)]
+    with pytest.raises(DeliveryError, match="does not exist"):
+        asyncio.run(write(store_url, batch(1, 2), columns={"n": "flaot8"}))
+
+
+def test_a_sink_survives_lost_connections_scaling_and_a_fresh_cluster(store_url, tmp_path):
+    sinks = {"a": {"filter": "exists n", "postgres": {"url": store_url, "table": "r", "columns": {"n": "bigint"}}}}
+
+    async def scenario():
+        async with edge_broker(tmp_path / "first", sinks=sinks) as broker, running(broker, "a") as sink:
+            await publish(broker, [*numbered(1000), {"n": "bad"}])
+            await until(lambda: sink.progress.delivered == 1000 and letters(broker))
+            query(store_url, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name ~ 'sink'")
+            await asyncio.gather(publish(broker, numbered(1000, 2000)), broker.admin.replace("connection_point", 0))
+            await until(lambda: len(stored(store_url)) >= 2000)
+            assert [one["attributes"] for one in letters(broker)] == [{"n": "bad"}]
+        async with edge_broker(tmp_path / "second", sinks=sinks) as broker, running(broker, "a") as sink:
+            await publish(broker, numbered(2000, 2010))
+            await until(lambda: sink.progress.delivered == 10)
+
+    asyncio.run(scenario())
+    assert stored(store_url) == list(range(2010))
