@@ -74,6 +74,10 @@ class BlockingSource:
         """Change some announced attributes; see `Source.move`."""
         self._thread.run(self._source.move(attributes, **named))
 
+    def describe(self, details: Mapping[str, Any] | None = None, /, **named: Any) -> None:
+        """Report values about the source itself, such as its battery level; see `Source.describe`."""
+        self._thread.run(self._source.describe(details, **named))
+
     def close(self) -> None:
         """Withdraw the announcement. A second call does nothing."""
         with suppress(ConnectionLostError):

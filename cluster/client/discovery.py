@@ -45,7 +45,7 @@ class Sources:
         channel, changes = self._channel, None
         while changes is None:
             channel.check_open()
-            if channel.protocol.welcome is not None and not getattr(channel.protocol.welcome, "interest", True):
+            if channel.protocol.welcome is not None and not channel.protocol.welcome.interest:
                 raise RefusedError("this cluster is too old to list sources", code="unknown")
             reply = (await channel.call(channel.protocol.requests.list_sources(self._copy.request))).sources
             assert reply is not None, "a successful ListSources request has a SourcesListed reply"

@@ -69,6 +69,7 @@ class Source:
         self._warning = ""
         self._changed = asyncio.Event()
         self._withheld = 0
+        self._details: dict[str, Any] = {}
 
     @property
     def interest(self) -> Interest:
@@ -172,6 +173,32 @@ class Source:
         if (error := await self._refusal()) is not None:
             self._announce(former)
             raise error
+
+    async def describe(self, details: Mapping[str, Any] | None = None, /, **named: Any) -> None:
+        """Report values about the source itself, for `Client.sources` and sensor selection: `describe(battery=80)`.
+
+        The call does not wake the source, and does not wait for the broker. Details are restored after a reconnect.
+
+        Args:
+            details: Numbers, strings and bools by name. None removes a detail, and omitted names keep their values.
+            **named: More details, as keywords.
+
+        Raises:
+            FilterError: A value has another type.
+            ValueError: The details exceed 512 bytes.
+            RefusedError: The source is closed.
+            ConnectionLostError: The client has ended.
+        """
+        from cluster.interest.cards import encode_details
+
+        self._check_open()
+        merged = self._details | _flat({**(details or {}), **named})
+        card = encode_details(merged)
+        if card != self._frame.card:
+            self._details = {name: value for name, value in merged.items() if value is not None}
+            self._frame = msgspec.structs.replace(self._frame, card=card)
+            self._state.set_card(self._frame.number, card)
+            self._channel.flush_soon()
 
     async def close(self) -> None:
         """Withdraw the announcement. A second call does nothing."""
