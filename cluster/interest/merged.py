@@ -1,8 +1,8 @@
 """Merges the filters that want a source's readings into one small filter, for an edge or a link.
 
-The merged filter matches every announced reading that any of the filters matches. It matches no other announced reading
-while the filters fit into the limits below, after dropping the conjunctions that another one covers. Beyond the limits,
-similar conjunctions are replaced by their hull, so the source sends more than is wanted, and never less.
+The merged filter matches every announced reading that any of the filters matches. Conjunctions that another one covers
+are dropped. If the rest exceeds the limits below, similar conjunctions are replaced by their hull, so the source sends
+more than is wanted, and never less.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ CONJUNCTIONS_MAX: Final = 16
 TEXT_BYTES_MAX: Final = 2048
 PREDICATES_MAX: Final = DEFAULT_LIMITS.predicates - 8
 """Leaves some predicates for the receiver, which adds its own before it subscribes with the merged filter."""
-INPUT_MAX: Final = 20_000
+INPUT_MAX: Final = 5_000
 """More conjunctions than this give EVERYTHING, because merging them would stall the connection point."""
 _EXACT_MAX: Final = 256
-"""More conjunctions than this are first reduced to hulls, because finding the covered ones takes quadratic time."""
+"""More conjunctions than this are first reduced to hulls, which is cheaper than comparing each with others."""
 
 
 def merged_filter(announcement: NormalForm, forms: Iterable[NormalForm]) -> NormalForm:

@@ -37,6 +37,7 @@ from cluster.language.normal import (
 
 STEPS_MAX: Final = 20_000
 """How many pairs of conjunctions `covers` compares before it gives up."""
+ROOTS_MAX: Final = 32
 _MARGIN_METRES: Final = 1.0
 """Exceeds the rounding error of a distance."""
 
@@ -66,11 +67,16 @@ def remainders(wide: NormalForm, narrow: NormalForm) -> Iterator[Draft]:
 
 
 def roots(conjunctions: Iterable[Conjunction]) -> list[Conjunction]:
-    """Drop each conjunction that another one covers. These are the roots of the covering forest. Quadratic time."""
+    """Drop each conjunction that another one covers, which leaves the roots of the covering forest.
+
+    Once there are more than ROOTS_MAX roots, the remaining conjunctions are all kept, so that the time is linear.
+    """
     kept: list[tuple[Conjunction, Draft]] = []
     for conjunction in conjunctions:
         known = by_attribute(conjunction)
-        if not any(implies_all(known, other) for other, _ in kept):
+        if len(kept) > ROOTS_MAX:
+            kept.append((conjunction, known))
+        elif not any(implies_all(known, other) for other, _ in kept):
             kept = [each for each in kept if not implies_all(each[1], conjunction)]
             kept.append((conjunction, known))
     return [conjunction for conjunction, _ in kept]
