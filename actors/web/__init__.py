@@ -7,6 +7,7 @@
     portal/          the live map's state, without I/O
     sockets, feed    connect portal/ to the browsers and to the cluster
     alarms           lists the times when stations crossed a limit
+    coverage         lists the announced sources, and the gaps between them
     history/         each station's past readings, for charts
     console/         the operators' console
     output, users    read the cluster's matched output and its users file

@@ -23,11 +23,14 @@ STATIONS_A_TURN = 50
 """Number of stations processed before yielding to the event loop."""
 
 
-class _AlarmQuery(msgspec.Struct):
+class _Place(msgspec.Struct):
     quantity: str
+    area: Area | None = None
+
+
+class _AlarmQuery(msgspec.Struct):
     limit: float
     hours: int = 1
-    area: Area | None = None
 
 
 class Alarms:
@@ -40,13 +43,12 @@ class Alarms:
     async def serve(self, request: web.Request) -> web.Response:
         """Return the limit crossings as `[[time, station, rose above, value], ...]`, or `{"error": ...}`."""
         try:
-            query = self._parse(request)
+            area, query = read_map_query(request, self._portal), self._parse(request)
         except (msgspec.ValidationError, ValueError) as error:
             return web.json_response({"error": str(error)}, status=400)
         if self._slots.locked():
             return web.json_response({"error": "too many requests for alarms at a time"}, status=503)
-        area = MapQuery(query.quantity, query.area)
-        stations = self._portal.city[query.quantity]
+        stations = self._portal.city[area.quantity]
         found: list[Crossing] = []
         async with self._slots:
             for count, series in enumerate(list(stations.series.values()), 1):
@@ -58,12 +60,18 @@ class Alarms:
         return web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})
 
     def _parse(self, request: web.Request) -> _AlarmQuery:
-        given = {name: value.split(",") if name == "area" else value for name, value in request.query.items()}
-        query = msgspec.convert(given, _AlarmQuery, strict=False)
-        if query.quantity not in self._portal.city:
-            raise ValueError(f"the page does not offer the quantity {query.quantity!r}")
+        query = msgspec.convert(dict(request.query), _AlarmQuery, strict=False)
         if query.hours not in self._portal.needed:
             raise ValueError(f"hours is {query.hours}, expected one of {list(self._portal.needed)}")
-        if query.area is not None:
-            query.area.check()
         return query
+
+
+def read_map_query(request: web.Request, portal: Portal) -> MapQuery:
+    """Read a request's parameters `quantity` and `area`. Raises ValueError or msgspec.ValidationError."""
+    given = {name: value.split(",") if name == "area" else value for name, value in request.query.items()}
+    query = msgspec.convert(given, _Place, strict=False)
+    if query.quantity not in portal.city:
+        raise ValueError(f"the page does not offer the quantity {query.quantity!r}")
+    if query.area is not None:
+        query.area.check()
+    return MapQuery(query.quantity, query.area)

@@ -11,6 +11,7 @@ from aiohttp.typedefs import Handler
 
 from actors.web.about import About
 from actors.web.alarms import Alarms
+from actors.web.coverage import Coverage
 from actors.web.feed import Recent
 from actors.web.files import StaticBody
 from actors.web.portal.viewers import Portal
@@ -22,7 +23,7 @@ LIVE_MAP = web.AppKey("live_map", asyncio.Task[None])
 
 
 def install(app: web.Application, site: Site, recent: Recent) -> None:
-    """Add the routes `/`, `/about`, `/outline`, `/live` and `/alarms`. Raises ConfigError for invalid settings."""
+    """Add the routes `/`, `/about`, `/outline`, `/live`, `/alarms` and `/coverage`. Raises ConfigError."""
     about = About(site.config.web)
     portal = Portal(site.config.web, about.quantities, about.hours_needed)
     sockets = VisitorSockets(site, portal, recent)
@@ -42,6 +43,7 @@ def install(app: web.Application, site: Site, recent: Recent) -> None:
     app.router.add_get("/about", _constant_json(about.document()))
     app.router.add_get("/live", sockets.serve)
     app.router.add_get("/alarms", Alarms(portal).serve)
+    app.router.add_get("/coverage", Coverage(portal, site.config.web.readings, sockets.feed.sources).serve)
     if about.outline is not None:
         app.router.add_get("/outline", _constant_json(about.outline))
 

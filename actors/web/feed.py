@@ -19,8 +19,10 @@ from actors.web.portal.series import HOUR_S, KEPT_HOURS, Measurement
 from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.users import KnownUsers
-from cluster.client import Client, Notification
+from cluster.client import Client, Notification, Sources
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, KittiwakeError, RefusedError
+from cluster.interest.cards import SourceCard
+from cluster.language import F
 from cluster.readings.reading import Reading, ReadingColumns, readings_of
 
 log = logging.getLogger("kittiwake.web")
@@ -51,6 +53,7 @@ class Feed:
         self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
         self._state: ClusterState = "connecting"
         self._client: Client | None = None
+        self._sources: tuple[Client, Sources] | None = None
         self._pictures_changed = asyncio.Event()
         self._fills: dict[str, asyncio.Task[None]] = {}
         self._incomplete: set[str] = set()
@@ -60,6 +63,15 @@ class Feed:
     @property
     def state(self) -> ClusterState:
         return "unreachable" if self._client is not None and not self._client.connected else self._state
+
+    async def sources(self) -> list[SourceCard]:
+        """Return the sources that announce a position. Raises KittiwakeError unless the map is connected."""
+        if self._client is None:
+            raise KittiwakeError("the map is not connected to the cluster")
+        if self._sources is None or self._sources[0] is not self._client:
+            placed = F[self._columns.latitude].is_number() & F[self._columns.longitude].is_number()
+            self._sources = self._client, self._client.sources(placed)
+        return await self._sources[1].list()
 
     def follow_pictures(self) -> None:
         """Update the subscriptions after a map query was opened or closed.

@@ -37,18 +37,18 @@ class VisitorSockets:
         self._site = site
         self._portal = portal
         self._changed = asyncio.Event()
-        self._feed = Feed(site, portal, recent, self._changed.set)
+        self.feed = Feed(site, portal, recent, self._changed.set)
         self._due: dict[Viewer, asyncio.Event] = {}
 
     async def run(self) -> None:
         """Refresh the map queries' results and wake the viewers that have a pending frame, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._feed.run())
+            tasks.create_task(self.feed.run())
             while True:
                 self._changed.clear()
                 now_s = int(time.time()) // STATUS_S * STATUS_S
-                self._portal.set_status({"cluster": self._feed.state, "now": now_s, "demo": self._site.demo})
-                self._feed.follow_pictures()
+                self._portal.set_status({"cluster": self.feed.state, "now": now_s, "demo": self._site.demo})
+                self.feed.follow_pictures()
                 due = self._portal.refresh(_now_ms())
                 for viewer in due:
                     self._due[viewer].set()
@@ -87,7 +87,7 @@ class VisitorSockets:
             async for message in websocket:
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
                     self._portal.ask(viewer, message.data, _now_ms())
-                    self._feed.follow_pictures()
+                    self.feed.follow_pictures()
                     due.set()
         finally:
             writer.cancel()

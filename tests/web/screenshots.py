@@ -6,12 +6,15 @@ python -m tests.web.screenshots [--data MADRID] [--folder FOLDER] [--all]
 import argparse
 import asyncio
 import io
+import random
+import tempfile
 from pathlib import Path
 
 from PIL import Image
 
 from tests.web.browser import chromium, opened
 from tests.web.demo import staying_demo
+from tests.web.test_city import LARO, READINGS_AN_HOUR, city
 
 FOLDER = Path(__file__).parents[2] / "actors" / "web" / "screenshots"
 PHONE = {"width": 390, "height": 844, "device_scale_factor": 2, "is_mobile": True, "has_touch": True}
@@ -28,7 +31,11 @@ FOR_REVIEW = {
 }
 KEPT_WIDTH = 1920
 RUSH_HOUR = "#map:has(.level-3)"
-AWAITED = {"alarms": ".alarms", "wall": "#map:has(.level-2)"}  # the wall display switches to ozone before red appears
+AWAITED = {
+    "alarms": ".alarms",
+    "sources": "#map:has(.source)",
+    "wall": "#map:has(.level-2)",  # the wall display switches to ozone before red appears
+}
 
 
 async def take(browser, url, name, options, folder):
@@ -42,11 +49,25 @@ async def take(browser, url, name, options, folder):
             await page.locator("details tbody tr").nth(7 * 24 - 4).wait_for()  # wait for a week of history
             await page.get_by_text("Show as a table").click()
             await page.mouse.move(0, 0)
-        await page.locator(".status.good").wait_for()
+        await page.locator(".status" if name == "sources" else ".status.good").wait_for()
         await page.locator(AWAITED.get(name, RUSH_HOUR)).wait_for()
         image = Image.open(io.BytesIO(await page.screenshot()))
     image.thumbnail((KEPT_WIDTH, KEPT_WIDTH), Image.Resampling.LANCZOS)
     image.save(folder / f"{name}.webp", quality=88)
+
+
+async def take_sources(browser, folder):
+    """The demo announces no sources, so this picture has its own cluster, with walkers around the stations."""
+    rng, stations = random.Random(2), LARO[-READINGS_AN_HOUR:]
+    with tempfile.TemporaryDirectory() as data:
+        async with city(Path(data), stations) as (url, client):
+            for number, station in enumerate(rng.choices(stations, k=30)):
+                lat, lon = rng.gauss(station["lat"], 0.008), rng.gauss(station["lon"], 0.008)
+                place = (
+                    {"lat": lat, "lon": lon} if number % 6 else {"lat": (lat, lat + 0.009), "lon": (lon, lon + 0.012)}
+                )
+                await client.advertise(place, no2=float)
+            await take(browser, f"{url}/?limit=40&sources", "sources", {}, folder)
 
 
 async def main():
@@ -61,6 +82,7 @@ async def main():
         await demo.said("the replay continues")
         for name, (query, options) in (FOR_THE_MANUAL | (FOR_REVIEW if arguments.all else {})).items():
             await take(browser, await demo.url() + query, name, options, arguments.folder)
+        await take_sources(browser, arguments.folder)
         print(demo.output)
 
 

@@ -186,3 +186,28 @@ def test_both_languages_have_every_text_with_the_same_placeholders():
         assert set(re.findall(r"{\w+}", text)) == set(re.findall(r"{\w+}", spanish[key])), key
     scripts = "".join(path.read_text(encoding="utf-8") for path in (files.FOLDER / "city").glob("*.js"))
     assert set(re.findall(r'say\("([^"]+)"', scripts)) <= english.keys()
+
+
+async def test_sources_and_gaps_are_drawn_on_request_and_follow_the_announcements(tmp_path, browser):
+    async with city(tmp_path, [reading("A", 10)]) as (url, client), opened(browser, url) as page:
+        await client.advertise({"lat": 48.1, "lon": 11.1}, no2=float)
+        await client.advertise({"lat": 48.05, "lon": 11.05}, o3=float)
+        await page.get_by_role("button", name="Sources and gaps").click()
+        legend = page.get_by_role("list", name="Sources and gaps")
+        await expect(legend.locator("li")).to_have_text(
+            ["1 announced position", "no sensor in 97 % of the framed area"]
+        )
+        await expect(page.locator("#map .source")).to_have_count(1)
+        await expect(page.locator("#map .gap")).to_have_count(14)
+        assert page.url.endswith("&sources")
+        await page.set_viewport_size({"width": 320, "height": 640})
+        assert await page.evaluate(FITS)
+        assert await accessibility_findings(page) == []
+
+        for query in ("quantity=tea", "quantity=no2&area=1,2,3", "quantity=no2&area=5,0,1,nan"):
+            assert (await page.request.get(f"{url}/coverage?{query}")).status == 400
+        await client.advertise(lat=(47.9, 48.2), lon=(10.9, 11.2), no2=float)
+        await page.goto(f"{url}/?sources&area=48,11,48.1,11.1")
+        await expect(legend.locator("li")).to_have_text(
+            ["2 announced positions", "no sensor in 0 % of the framed area"]
+        )

@@ -19,6 +19,7 @@ export function readChoices({ quantities }) {
     station: query.get("station"),
     days: SPANS_DAYS.find((days) => days === Number(query.get("days"))) ?? 7,
     alarms: query.has("alarms"),
+    sources: query.has("sources"),
     wall: query.has("wall"),
     lang: query.get("lang"),
   };

@@ -30,7 +30,8 @@ const limits = new Map();
 /** @type {string | null} The station whose panel is on the screen. */
 let openStation = choices.station;
 let spoken = { text: "", subject: "", atMs: 0 };
-/** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js") }} Loaded at first use. */
+// Loaded at first use.
+/** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js"), coverage?: typeof import("./coverage.js") }} */
 const screens = {};
 
 const mapElement = Object.assign(document.createElement("div"), { id: "map", role: "group", ariaLabel: say("map.keys") });
@@ -57,6 +58,7 @@ function applyChoices() {
   if (live.asking) paused = null;
   if (choices.station !== null) import("./station.js").then((station) => loaded({ station }), reloadIfOutdated);
   if (choices.alarms) import("./alarms.js").then((alarms) => loaded({ alarms }), reloadIfOutdated);
+  if (choices.sources) import("./coverage.js").then((coverage) => loaded({ coverage }), reloadIfOutdated);
   draw();
 }
 
@@ -91,6 +93,9 @@ function draw() {
   const title = about.title ?? (map.outline.name ? say("title.of", { city: map.outline.name }) : say("title"));
   document.title = `${nameOf(quantity.name)} · ${title}`;
   map.draw(scene, choices.station);
+  const layer = choices.sources ? screens.coverage : undefined;
+  const coverage = layer && picture ? layer.followCoverage(picture.question, draw) : null;
+  map.drawCoverage(coverage);
   const credits = [map.crowded && say("map.crowded", { count: MARKS_MAX }), about.credit, map.outline.credit];
   const credit = credits.filter(Boolean).join(" · ");
   render(
@@ -100,8 +105,11 @@ function draw() {
         ${summary(scene)}
         <section class="map card" aria-label=${say("map")}>
           ${mapElement}
+          <div class="tabs layers" ?hidden=${choices.wall}>
+            <button aria-pressed=${choices.sources} @click=${() => choose({ sources: !choices.sources })}>${say("coverage")}</button>
+          </div>
           ${live.asking && picture && live.lostSince === null ? html`<p class="asking chip">${say("asking")}</p>` : ""}
-          <footer>${legend(scene)}<p class="credit" ?hidden=${!credit}>${credit}</p></footer>
+          <footer>${layer?.coverageLegend(coverage)}${legend(scene)}<p class="credit" ?hidden=${!credit}>${credit}</p></footer>
         </section>
         <section class="details card" aria-label=${say("stations")}>${details(scene)}</section>
         <p class="spoken" role="status">${speak(scene)}</p>

@@ -2,7 +2,7 @@
 import { fetchPatiently } from "./fetching.js";
 import { classOf, covers } from "./levels.js";
 import { rounded, say, timeText } from "./words.js";
-/** @import { About, Area, Mark, Scene } from "./types" */
+/** @import { About, Area, Coverage, Mark, Scene } from "./types" */
 
 const L = window.L;
 /** Maximum number of markers. If more stations are in view, the worst are drawn. */
@@ -26,6 +26,7 @@ export class CityMap {
   #fitting = false;
   #hasOutline = false;
   #layout = "";
+  #coverage = { text: "null", layer: L.layerGroup() };
   #map;
   #about;
   #on;
@@ -52,6 +53,8 @@ export class CityMap {
     }).setView([30, 0], 2));
     L.control.zoom({ position: "topright", zoomInTitle: say("zoom.in"), zoomOutTitle: say("zoom.out") }).addTo(map);
     map.getPane("mapPane")?.setAttribute("aria-hidden", "true"); // the station list has the same content
+    map.createPane("coverage").style.zIndex = "450"; // above the outline, below the stations
+    this.#coverage.layer.addTo(map);
     if (about.tiles) L.tileLayer(about.tiles).addTo(map);
     map.on("moveend", () => {
       if (this.#fitting) return;
@@ -118,6 +121,27 @@ export class CityMap {
       this.#drawn.delete(name);
     }
     this.#spread();
+  }
+
+  /**
+   * Draw the sources as rings or frames, and shade the gaps; null removes them.
+   * @param {Coverage | null} coverage
+   */
+  drawCoverage(coverage) {
+    if (this.#coverage.text === (this.#coverage.text = JSON.stringify(coverage))) return;
+    const layer = this.#coverage.layer.clearLayers();
+    if (!coverage?.area) return;
+    /** @type {(box: Area) => [number, number][]} */
+    const corners = ([south, west, north, east]) => [[south, west], [north, east]];
+    /** @param {string} className */
+    const style = (className) => ({ className, pane: "coverage", interactive: false, radius: 6 });
+    L.rectangle(corners(coverage.area), style("examined")).addTo(layer);
+    for (const gap of coverage.gaps) L.rectangle(corners(gap), style("gap")).addTo(layer);
+    for (const box of coverage.sources) {
+      const isPoint = box[0] === box[2] && box[1] === box[3];
+      (isPoint ? L.circleMarker([box[0], box[1]], style("source")) : L.rectangle(corners(box), style("source"))).addTo(layer);
+    }
+    this.#include(coverage.sources.flatMap(corners));
   }
 
   /**

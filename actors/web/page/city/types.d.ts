@@ -31,11 +31,15 @@ export interface Choices {
   station: string | null;
   days: number;
   alarms: boolean;
+  sources: boolean;
   wall: boolean;
   lang: string | null;
 }
 
 export interface Question { quantity: string; area: Area | null }
+
+/** As in actors/web/coverage.py. `count` includes the sources that are not listed. */
+export interface Coverage { area: Area | null; count: number; sources: Area[]; gaps: Area[] }
 
 export interface Picture {
   question: Question;
