@@ -198,7 +198,7 @@ class Source:
             self._details = {name: value for name, value in merged.items() if value is not None}
             self._frame = msgspec.structs.replace(self._frame, card=card)
             self._state.set_card(self._frame.number, card)
-            self._channel.flush_soon()
+            self._channel.flush()  # now, so that a later request to list the sources cannot overtake it
 
     async def close(self) -> None:
         """Withdraw the announcement. A second call does nothing."""

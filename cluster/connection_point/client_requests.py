@@ -158,6 +158,7 @@ class ClientRequests:
             case frames.CheckFit():
                 connection.allowance -= parts.filter_checker.check(session, frame)
             case frames.ListSources():
+                parts.interest.update_listing()
                 reply, cost = parts.source_directory.answer(frame, session.permission.receive_form)
                 connection.allowance -= cost
                 self._out.write(session, reply)

@@ -154,6 +154,12 @@ class InterestTracker:
         if self.is_busy:
             self._out.append(Again())
 
+    def update_listing(self) -> None:
+        """Apply this round's announcements now, so that a client that lists the sources sees its own changes."""
+        if self._is_serving:
+            self._own.send_announcements()
+            self._read_loopback()
+
     def _read_loopback(self) -> None:
         while self._peers.loopback:
             self.received(self._membership.slot, self._peers.loopback.popleft())
