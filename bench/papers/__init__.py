@@ -7,4 +7,12 @@ boxes      a filter as one interval for each attribute, for the forest and for r
 engines    compares SGIM and the forest with the index
 matchers   compares the four ways of routing
 measuring  batches, CPU time and comparable results
+
+These reproduce the papers' results with the product itself:
+
+footprint      the messages and bytes of sources that sleep, beside Mosquitto
+walkers        sensor selection with simulated walkers
+state_filters  the thesis's 22 of 6,600 readings
+journey        the thesis's journey planner
+quadtree       the thesis's quadtree
 """

@@ -1,21 +1,23 @@
-"""Measure the papers' algorithms beside the index. The exit status is 1 if any of them finds different matches.
+"""Reproduce the papers' results, and measure their algorithms beside the index. Exits with 1 if a check fails.
 
 uv run python -m bench.papers sgim
 uv run python -m bench.papers forest --workload opensense
 uv run python -m bench.papers routing --matchers 2 8 --json
+uv run python -m bench.papers footprint
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from bench import workloads
 from bench.common.environment import environment
-from bench.papers import engines, matchers
+from bench.papers import engines, footprint, journey, matchers, quadtree, state_filters, walkers
 from bench.papers.forest import Forest
 from bench.papers.sgim import Sgim
 from cluster.index import warm
@@ -27,7 +29,7 @@ BOXES = ("opensense", "zgair", "sgim", "geofence")
 def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     warm()
-    rows = list(_measure(options))
+    rows = list(vars(options).pop("measure")(options))
     if options.json:
         print(json.dumps({"options": vars(options), "environment": environment(), "results": rows}))
     else:
@@ -37,7 +39,7 @@ def main(arguments: list[str] | None = None) -> int:
         for line in table:
             print("  ".join(map(str.rjust, line, widths)))
     if not all(row["equal"] for row in rows):
-        print("the matches differ: see the column `equal`", file=sys.stderr)
+        print("the results differ: see the column `equal`", file=sys.stderr)
         return 1
     return 0
 
@@ -79,6 +81,7 @@ def _parser() -> argparse.ArgumentParser:
         one.add_argument("--repeats", type=_positive, default=5)
         one.add_argument("--seed", type=int, default=1)
         one.add_argument("--json", action="store_true")
+        one.set_defaults(measure=_measure)
         return one
 
     sgim = add("sgim", "Statistical Group Index Matching", SHAPES, 50_000, 500)
@@ -89,6 +92,32 @@ def _parser() -> argparse.ArgumentParser:
     routing.add_argument(
         "--batch", type=_positive, default=1024, help="publications that an access point routes at once"
     )
+
+    def add_result(name: str, about: str, measure: Callable[[argparse.Namespace], Iterable[dict[str, Any]]]) -> Any:
+        one = algorithms.add_parser(name, help=about)
+        one.add_argument("--seed", type=int, default=1)
+        one.add_argument("--json", action="store_true")
+        one.set_defaults(measure=measure)
+        return one
+
+    sent = add_result(
+        "footprint",
+        "CUPUS, figure 9: what sources send, beside Mosquitto",
+        lambda given: asyncio.run(footprint.measure(given.readings, given.wanted, given.seed)),
+    )
+    sent.add_argument("--readings", type=_positive, default=16_835)
+    sent.add_argument("--wanted", nargs="+", type=_positive, default=[30, 50, 60, 70, 90], metavar="PERCENT")
+    chosen = add_result(
+        "selection",
+        "CUPUS: three sensors per cell stay awake",
+        lambda given: walkers.measure(given.walkers, given.hours, given.seed),
+    )
+    chosen.add_argument("--walkers", type=_positive, default=150)
+    chosen.add_argument("--hours", type=_positive, default=8)
+    add_result("state-filters", "the thesis, table 3.1", lambda _: asyncio.run(state_filters.measure()))
+    planner = add_result("journey", "the thesis, table 5.21", lambda given: journey.measure(given.days, given.seed))
+    planner.add_argument("--days", nargs="+", choices=tuple(journey.DAYS), default=list(journey.DAYS))
+    add_result("quadtree", "the thesis, chapter 4", lambda _: quadtree.measure())
     return parser
 
 

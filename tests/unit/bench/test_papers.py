@@ -6,12 +6,14 @@ import random
 import pytest
 
 from bench import workloads
+from bench.common.brokers import command_of
 from bench.papers import __main__ as papers
-from bench.papers import measuring, routing
+from bench.papers import journey, measuring, routing
 from bench.papers.boxes import bounding_box
 from bench.papers.forest import Forest, covers
 from bench.papers.sgim import Sgim
 from cluster import parse
+from tests.selection import slow
 
 
 def results(capsys, command):
@@ -40,11 +42,38 @@ def test_every_algorithm_finds_what_the_index_finds(capsys, command, rows):
     assert all(row["matches"] > 0 for row in found)
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "quadtree",
+        "state-filters",
+        "selection --walkers 30 --hours 1",
+        slow("selection"),
+        slow("journey"),
+    ],
+)
+def test_the_product_gives_the_results_of_the_papers(command):
+    assert papers.main([*command.split(), "--json"]) == 0
+
+
+def test_a_short_journey_has_the_deliveries_of_the_thesis_formula(monkeypatch):
+    monkeypatch.setattr(journey, "PLANNERS", 60)
+    monkeypatch.setitem(journey.DAYS, "Saturday", (6, 4, 2, 16 * 10 + 60 * 2, 24 * 2))
+    assert papers.main(["journey", "--days", "Saturday"]) == 0
+
+
+@pytest.mark.skipif(command_of("mosquitto") is None, reason="needs the Debian package mosquitto")
+def test_sources_send_less_than_mqtt_only_while_few_readings_are_wanted(capsys):
+    assert papers.main(["footprint", "--readings", "400", "--wanted", "30", "90", "--json"]) == 0
+    few, most = json.loads(capsys.readouterr().out)["results"]
+    assert few["Kittiwake"] < few["MQTT"] == most["MQTT"] < most["Kittiwake"]
+
+
 def test_a_lost_match_fails_the_run(monkeypatch, capsys):
     holders = routing.Cells.holders
     monkeypatch.setattr(routing.Cells, "holders", lambda *arguments: sorted(holders(*arguments))[:1])
     assert papers.main(["routing", "--workload", "crowded", "--subscriptions", "1000", "--publications", "700"]) == 1
-    assert "the matches differ" in capsys.readouterr().err
+    assert "the results differ" in capsys.readouterr().err
 
 
 def test_sgim_counts_in_a_worked_example():
