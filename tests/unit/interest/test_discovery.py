@@ -123,19 +123,22 @@ async def test_the_rotation_uses_the_battery_level_in_the_readings():
 
 @conversation
 async def test_the_selection_follows_the_context_and_survives_the_loss_of_its_connection_point():
-    async with LocalCluster(connection_points=2) as cluster, cluster.connect() as sensors:
-        async with cluster.connect(connection_point=1) as car:
-            around = await car.subscribe("near(lat, lon, $lat, $lon, 500)", sources=1)
-            await announce(sensors, 1, HERE)
-            there = await announce(sensors, 2, THERE)
-            await car.set_context(HERE)
-            await selects(around, 1)
-            await cluster.admin.scale(connection_points=1)
-            await car.set_context(THERE)
-            await selects(around, 2)
-            await there.until_wanted()
-            await there.publish(no2=7)
-            assert (await anext(around)).attributes["no2"] == 7
+    async with (
+        LocalCluster(connection_points=2) as cluster,
+        cluster.connect() as sensors,
+        cluster.connect(connection_point=1) as car,
+    ):
+        around = await car.subscribe("near(lat, lon, $lat, $lon, 500)", sources=1)
+        await announce(sensors, 1, HERE)
+        there = await announce(sensors, 2, THERE)
+        await car.set_context(HERE)
+        await selects(around, 1)
+        await cluster.admin.scale(connection_points=1)
+        await car.set_context(THERE)
+        await selects(around, 2)
+        await there.until_wanted()
+        await there.publish(no2=7)
+        assert (await anext(around)).attributes["no2"] == 7
 
 
 @conversation
