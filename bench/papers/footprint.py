@@ -42,7 +42,8 @@ async def measure(readings: int, coverages: list[int], seed: int) -> list[dict[s
     changes = sum(not step or one["cell"] != walk[step - 1]["cell"] for walk in walks for step, one in enumerate(walk))
     mqtt_bytes, rows = await _mosquitto(walks), []
     for percent in coverages:
-        cells, wanted = [], 0
+        cells: list[str] = []
+        wanted = 0
         for cell, count in rng.sample(sorted(per_cell.items()), len(per_cell)):
             if wanted + count / 2 <= readings * percent / 100 or not cells:
                 cells.append(cell)
@@ -126,7 +127,7 @@ async def _kittiwake(walks: list[Walk], cells: list[str]) -> tuple[Counter[objec
             await asyncio.gather(*(publish(walk, port) for walk in walks))
             await subscriber.publish({"end": True})
             is_complete = await receiving == [one for walk in walks for one in walk if one["cell"] in cells]
-    counts: Counter[object] = Counter(bytes=sum(map(len, streams)))
+    counts: Counter[object] = Counter({"bytes": sum(map(len, streams))})
     for stream in streams:
         start = 0
         while start < len(stream):
