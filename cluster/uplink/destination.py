@@ -1,10 +1,18 @@
-"""The publisher through which an uplink sends readings to a Kittiwake broker, and learns what is wanted there."""
+"""The publisher through which an uplink sends readings to a Kittiwake broker, and learns what is wanted there.
+
+The uplink announces itself as one source. An answer that restricts what is wanted is current only on its connection,
+and for one lease after the uplink *sent* a frame that the broker has answered. A line that dies unnoticed therefore
+makes the uplink discard readings for no longer than that.
+"""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
 
+from cluster.errors import FilterError
+from cluster.language import parse
+from cluster.language.normal import NormalForm
 from cluster.uplink.client import ProtocolClient
 from cluster.uplink.ends import EVERYTHING, Destination
 from cluster.uplink.forms import encoded
@@ -15,6 +23,8 @@ from cluster.wire.compression import Compressor
 
 BLANK = b"\xc1"
 """The publication that only uses up a sequence number. Matchers reject it, because msgpack never uses this byte."""
+LEASE_US = 30_000_000
+RENEWAL_US = LEASE_US // 3
 FRAME_READINGS = 256
 FRAME_BYTES = 16 << 10
 """The target size of a frame. It is small, because a broker allows only a few seconds for a frame to arrive."""
@@ -29,13 +39,25 @@ class PublishingDestination(ProtocolClient, Destination):
 
     Args:
         compress: Compress the frames if the broker supports it.
-        asks_interest: Announce that anything may come, in order to learn what the broker's subscribers want.
+        asks_interest: Announce the readings, in order to learn what the broker's subscribers want.
+        announces: A filter that every forwarded reading satisfies.
     """
 
-    def __init__(self, client_id: str, *, compress: bool = True, asks_interest: bool = True) -> None:
+    def __init__(
+        self, client_id: str, *, compress: bool = True, asks_interest: bool = True, announces: str = "true"
+    ) -> None:
         super().__init__(client_id)
         self._compresses = compress
         self._asks_interest = asks_interest
+        self._announces = announces
+        self._logins = 0
+        self._is_answered = False
+        self._round = 0
+        """The round of a wider interest that is not confirmed yet, or 0."""
+        self._renewed_us = 0
+        """When the last frame was sent whose answer has renewed the lease."""
+        self._renewing_us: int | None = None
+        """When the unanswered renewal was sent."""
         self._compressor: Compressor | None = None
         self._window = self._window_bytes = self._string_bytes = self._publication_bytes = 0
         self._sent = 0
@@ -84,9 +106,27 @@ class PublishingDestination(ProtocolClient, Destination):
         self._withdrawing[request] = key
         self._write(frames.Unpublish(request, None, 0, key))
 
+    def confirm_interest(self) -> None:
+        if self._round:
+            self._write(frames.InterestHeard(0, self._round))
+            self._round = 0
+
+    def tick(self, uptime_us: int) -> None:
+        super().tick(uptime_us)
+        is_restricted = self._is_answered and self.interest != EVERYTHING
+        if is_restricted and self._renewing_us is None and uptime_us - self._renewed_us >= RENEWAL_US:
+            self._renewing_us = uptime_us
+            self._write(frames.RenewLease())
+        self._check_lease(uptime_us)
+
+    def _check_lease(self, uptime_us: int) -> None:
+        is_leased = self.interest == EVERYTHING or uptime_us - self._renewed_us < LEASE_US
+        self.knows_interest = self._is_answered and is_leased
+
     def disconnected(self) -> None:
         super().disconnected()
-        self.knows_interest = False
+        self.knows_interest = self._is_answered = False
+        self._round, self._renewing_us = 0, None
         self._sent = self._flight_bytes = 0
         self._sizes.clear()
         self._too_large.clear()
@@ -118,10 +158,30 @@ class PublishingDestination(ProtocolClient, Destination):
             self._string_bytes = frame.string_bytes
             self._publication_bytes = frame.frame_bytes - FRAME_OVERHEAD_BYTES
             self._compressor = Compressor() if self._compresses and frame.decompresses else None
-            self.interest, self.knows_interest = EVERYTHING, True
+            self._announce(frame, uptime_us)
+        elif isinstance(frame, frames.InterestChanged):
+            self.interest, self.interest_note, self._is_answered = _interest_of(frame), frame.warning, True
+            self._round = frame.round or self._round
+        elif isinstance(frame, frames.LeaseRenewed) and self._renewing_us is not None:
+            self._renewed_us, self._renewing_us = self._renewing_us, None
         elif isinstance(frame, frames.Done | frames.Refused) and frame.request in self._withdrawing:
             reason = frame.reason if isinstance(frame, frames.Refused) else ""
             self.withdrawn[self._withdrawing.pop(frame.request)] = reason
+        self._check_lease(uptime_us)
+
+    def _announce(self, welcome: frames.Welcome, uptime_us: int) -> None:
+        self._logins += 1
+        if self._asks_interest and welcome.interest:
+            self._renewed_us = uptime_us
+            lease_ms = LEASE_US // 1000
+            self._write(
+                frames.Advertise(
+                    0, self._announces, others=True, lease_ms=lease_ms, detail=True, generation=self._logins
+                )
+            )
+        else:
+            self.interest, self._is_answered = EVERYTHING, True
+            self.interest_note = "the broker is too old to report its interest" * self._asks_interest
 
     def _acknowledge(self, frame: frames.Acknowledged) -> None:
         self._window, self._window_bytes = frame.window, frame.window_bytes
@@ -132,3 +192,13 @@ class PublishingDestination(ProtocolClient, Destination):
             if not reason.startswith(frames.OVERLOADED):
                 self.refused[sequence] = self._too_large.pop(sequence, reason)
         self.not_retained.update(frame.not_kept)
+
+
+def _interest_of(frame: frames.InterestChanged) -> NormalForm | None:
+    """Return what a broker wants, which is everything if that is unknown."""
+    if frame.known and not frame.wanted:
+        return None
+    try:
+        return parse(frame.filter).normal_form if frame.known and frame.filter else EVERYTHING
+    except FilterError:
+        return EVERYTHING

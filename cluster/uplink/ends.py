@@ -88,6 +88,11 @@ class Source(End):
         self.is_subscribed = False
         """Whether the broker has confirmed that it keeps readings for this client."""
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the broker delivers everything that `want` has asked for."""
+        return self.is_open
+
     @abstractmethod
     def stored(self) -> None:
         """Acknowledge and clear `arrivals`, which are on disk now."""
@@ -107,6 +112,8 @@ class Destination(End):
         """Whether `interest` is current. Otherwise no reading is numbered or discarded."""
         self.interest: NormalForm | None = EVERYTHING
         """What the broker's subscribers wanted when it was last heard, or None for nothing."""
+        self.interest_note = ""
+        """Why the broker reports less about its interest than it could, for the status."""
         self.acknowledged = 0
         """The sequence number up to which the broker has accepted or refused the readings of `instance`."""
         self.refused: dict[int, str] = {}
@@ -132,3 +139,6 @@ class Destination(End):
     @abstractmethod
     def withdraw(self, key: str) -> None:
         """Remove the retained reading under `key`, and report the answer in `withdrawn`."""
+
+    def confirm_interest(self) -> None:
+        """Report that all readings that `interest` matches are forwarded from now on."""

@@ -20,10 +20,13 @@ from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
+from cluster.wire.retention import WITHDRAWALS, retention_of
 
 TOPIC = "topic"
 STAMPED = ("edge.", "origin.")
 """The prefixes of the attribute names that an uplink may add."""
+NOTICE = "notice"
+"""The label of a withdrawal that is no MQTT message. It is applied upstream, but is not a reading to send or count."""
 
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -59,6 +62,8 @@ class Route:
 
     def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:
         """Return the form in which a reading leaves, or None if it has expired. `raw` is changed."""
+        if raw.is_notice:
+            return Withheld(NOTICE)
         verdict = privacy.apply(raw)
         if isinstance(verdict, Withheld):
             return verdict
@@ -132,8 +137,10 @@ class Route:
 def reading_of(arrival: Arrival) -> Reading:
     """Decode what the source has delivered, including whether it is retained and under which key."""
     attributes = _decode(arrival.publication)
+    key, valid_for_ms = retention_of(attributes)
+    if arrival.publisher == WITHDRAWALS:
+        return Reading({}, key=key, time_us=arrival.time_us)
     content = take_content(attributes)
-    key, valid_for_ms = "", 0
     if content is not None and content.retain and type(topic := attributes.get(TOPIC)) is str:
         key = retained_key(topic)
         if content.payload:

@@ -22,7 +22,7 @@ from cluster.language.normal import NormalForm
 from cluster.language.printer import text_of
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, Destination, End, Source
-from cluster.uplink.forms import Route, reading_of
+from cluster.uplink.forms import NOTICE, Route, reading_of
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.uplink.settings import OutboxSettings
@@ -121,6 +121,8 @@ class Uplink:
                 prepared, has_more = [], takes
         self._send(prepared)
         self._update_subscription()
+        if self.source.is_current:
+            self.destination.confirm_interest()
         return has_more
 
     def refused(self) -> list[tuple[Reading, str]]:
@@ -221,7 +223,7 @@ class Uplink:
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
         outbox.take(entries)
-        outbox.count(TAKEN, len(entries))
+        outbox.count(TAKEN, sum(not one.reading.is_notice for one in entries))
         outbox.state.mark = source.mark
         return True
 
@@ -256,7 +258,7 @@ class Uplink:
             if is_sweeping and (row.key is not None or (isinstance(form, Leaves) and self._is_wanted(form.reading))):
                 continue
             if isinstance(form, Withheld):
-                outbox.count(WITHHELD + form.rule)
+                self._count_discarded(_outcome(form))
             else:
                 kind, reason = ("readings that nobody wanted", "full_unwanted") if is_sweeping else ("readings", "full")
                 outbox.count_loss(DROPPED + reason, f"{kind} were dropped from the full outbox (outbox.bytes)")
@@ -328,7 +330,7 @@ class Uplink:
     def _count_discarded(self, outcome: str) -> None:
         if outcome == EXPIRED:
             self._outbox.count_loss(outcome, "readings expired before they could be sent")
-        else:
+        elif outcome != WITHHELD + NOTICE:
             self._outbox.count(outcome)
 
     # Readings -----------------------------------------------------------------------------------------------------
@@ -438,6 +440,7 @@ class Uplink:
             problems=list(filter(None, problems)),
             interest=self._interest_text,
             interest_is_current=destination.knows_interest,
+            interest_note=destination.interest_note,
             waiting=state.waiting,
             waiting_bytes=state.waiting_bytes,
             limit_bytes=self._limit_bytes,

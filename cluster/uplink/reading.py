@@ -35,6 +35,11 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
         """Whether the reading removes the retained reading under its key, as an empty retained MQTT message does."""
         return bool(self.key) and not self.valid_for_ms
 
+    @property
+    def is_notice(self) -> bool:
+        """Whether this only reports that an SDK client has withdrawn a key, and is no reading of its own."""
+        return not self.publisher and not self.attributes
+
 
 class Leaves(msgspec.Struct, gc=False):
     """The privacy rules let a reading leave in this form."""

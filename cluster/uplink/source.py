@@ -18,9 +18,10 @@ from cluster.uplink.client import ProtocolClient
 from cluster.uplink.ends import Arrival, Source
 from cluster.wire import columns, frames
 from cluster.wire.columns import UINT32, UINT64
+from cluster.wire.retention import WITHDRAWALS_FILTER
 
-WANTED, SCOPE, FIRST_FIXED = 0, 1, 2
-"""The numbers of the subscriptions: what the destination wants, everything in the scope, and the fixed filters."""
+WANTED, SCOPE, WITHDRAWALS, FIRST_FIXED = range(4)
+"""The numbers of the subscriptions: what the destination wants, the whole scope, withdrawn keys, and fixed filters."""
 WINDOW = 1024
 """The most readings that wait in memory to be stored."""
 SESSION_S = 30 * 86_400
@@ -68,14 +69,20 @@ class SubscribingSource(ProtocolClient, Source):
         """The subscriptions by number; None closes one. WANTED stays as it is until the destination is heard."""
         if self._scope is None:
             self._desired[WANTED] = None
-        elif keeps_all:
-            self._desired[SCOPE] = _Subscription(self._scope.text, wakes=False)
+        else:
+            self._desired[WITHDRAWALS] = _Subscription(WITHDRAWALS_FILTER, wakes=False)
+            if keeps_all:
+                self._desired[SCOPE] = _Subscription(self._scope.text, wakes=False)
         self._pending: dict[int, int] = {}
         """The subscription numbers of the unanswered requests."""
         self._refusals: dict[int, str] = {}
         self._received = self._consumed = 0
         """The positions up to which this connection has delivered, and acknowledged, notifications."""
         self._kept_alive_us = 0
+
+    @property
+    def is_current(self) -> bool:
+        return self.is_open and not self._pending
 
     def want(self, interest: NormalForm | None) -> None:
         if self._scope is None:
@@ -121,7 +128,7 @@ class SubscribingSource(ProtocolClient, Source):
         )
 
     def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
-        return frames.Subscribe(request, number, text, "block", frames.INITIAL_VALID)
+        return frames.Subscribe(request, number, text, "block", frames.INITIAL_VALID, wakes=wakes)
 
     def _request(self, number: int, subscription: _Subscription | None) -> None:
         request = next(self._requests)
@@ -139,7 +146,7 @@ class SubscribingSource(ProtocolClient, Source):
         elif isinstance(frame, frames.Done | frames.Refused) and frame.request in self._pending:
             number = self._pending.pop(frame.request)
             self._refusals.pop(number, None)
-            if isinstance(frame, frames.Refused):
+            if isinstance(frame, frames.Refused) and number != WITHDRAWALS:  # a restricted role may exclude these
                 self._refusals[number] = f"a subscription was refused: {frame.reason}"
             self.problem = "; ".join(self._refusals.values())
             self.is_subscribed = self.is_subscribed or not self._pending

@@ -25,6 +25,8 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
     interest: str | None
     """The filter for what is wanted upstream, as last heard, or None for nothing."""
     interest_is_current: bool
+    interest_note: str = ""
+    """Why upstream reports less about its interest than it could."""
     waiting: int
     waiting_bytes: int
     limit_bytes: int
@@ -58,6 +60,8 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
 def status_lines(status: UplinkStatus) -> list[str]:
     """Describe an uplink in a few labelled lines."""
     interest = {None: "nothing", "true": "everything"}.get(status.interest, status.interest)
+    if status.interest_note:
+        interest = f"{interest} ({status.interest_note})"
     outbox = f"{status.waiting:,} readings, {_size(status.waiting_bytes)} of {_size(status.limit_bytes)}"
     if status.waiting:
         outbox += f", the oldest for {_span(status.oldest_s)}"

@@ -1,0 +1,58 @@
+"""Let an uplink see which publications are retained, and when a retained one is withdrawn (`valid.forwarded`).
+
+An MQTT message shows both in its content. For other publications, the connection point that accepts them adds a mark.
+Like the key attributes of a condition's result (`results.py`), the mark is text in the content attribute that is no
+valid content, so every reader removes it, including released SDKs.
+
+The withdrawal of a key becomes a publication from WITHDRAWALS. As with a condition's results, only the subscriptions
+that name the attribute `condition` receive it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from cluster.wire.content import CONTENT
+from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX
+
+WITHDRAWN: Final = "$withdrawn"
+WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN
+WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
+_MARK: Final = "\r"
+
+_decode = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def marked(publication: bytes, valid_for_ms: int, key: str, *, attributes_max: int, string_bytes: int) -> bytes:
+    """Return a retained publication with its mark, or unchanged if it has a content, is malformed or has no space."""
+    try:
+        attributes = _decode(publication)
+        text = msgspec.msgpack.decode(attributes.pop(CONTENT), type=str) if CONTENT in attributes else PER_SEPARATOR
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return publication
+    # The key is in hexadecimal, because permissions search the text before it for names.
+    text = f"{text}{_MARK}{valid_for_ms} {key.encode().hex()}"
+    if not text.startswith(PER_SEPARATOR) or len(attributes) >= attributes_max or len(text.encode()) > string_bytes:
+        return publication
+    return _encode({CONTENT: text, **attributes})
+
+
+def retention_of(attributes: Mapping[str, Any]) -> tuple[str, int]:
+    """Return the key and the `valid_for_ms` in a publication's mark, or ("", 0) if it has none."""
+    text = attributes.get(CONTENT)
+    if type(text) is not str or not text.startswith(PER_SEPARATOR) or _MARK not in text:
+        return "", 0
+    valid_for_ms, _, key = text.rpartition(_MARK)[2].partition(" ")
+    try:
+        return bytes.fromhex(key).decode(), min(max(int(valid_for_ms), 0), (1 << 63) - 1)
+    except ValueError:
+        return "", 0
+
+
+def withdrawal_notice(key: str) -> bytes:
+    """Return the publication that reports the withdrawal of a key."""
+    return _encode({CONTENT: f"{PER_SEPARATOR}{_MARK}0 {key.encode().hex()}", NAME_ATTRIBUTE: WITHDRAWN})
