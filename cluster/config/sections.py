@@ -257,11 +257,14 @@ class ValidSettings(Settings, frozen=True):
     publications: Maximum retained publications per connection point.
     bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes.
     for_s_max: The longest allowed `valid_for`, apart from `until unpublished`. MQTT's expiry intervals are exempt.
+    forwarded: true lets `kittiwake link` forward the keys, validity and withdrawals of publications from the SDK. They
+    otherwise arrive as ordinary publications. Retained MQTT messages do not need it, and an edge sets it itself.
     """
 
     publications: Positive = 100_000
     bytes: Positive = 64 << 20
     for_s_max: Annotated[int, Meta(ge=1, le=1 << 31)] = 31 * 24 * 3600
+    forwarded: bool = False
 
 
 class Timing(Settings, frozen=True):

@@ -132,6 +132,8 @@ class Parts:
             config, clock, membership, table, out, counters, recent, incarnation, publication_intake
         )
         self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake)
+        if config.valid.forwarded:
+            validity.report_withdrawal = self.detached_publishers.report_withdrawal
         mqtt_sessions = self.mqtt_sessions = MqttSessions(clock, table, out, gate, journal, self.detached_publishers)
         durable_sessions = self.durable_sessions = DurableSessions(
             clock,

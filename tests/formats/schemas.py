@@ -23,6 +23,7 @@ from typing import NamedTuple
 from msgspec import inspect
 
 from actors.storage import lease, postgres, postgres_coordinator, postgres_sessions, session_store, store, store_disk
+from actors.uplink import outbox_file
 from actors.web.history import index
 from autoscaler.controller import Memory
 from autoscaler.inputs import recording
@@ -33,6 +34,8 @@ from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.folding import fold
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead
+from cluster.uplink.dating import Times
+from cluster.uplink.store import Entry, Numbered, State
 from cluster.users.document import UsersDocument
 
 RECORDED = Path(__file__).with_name("recorded")
@@ -112,6 +115,9 @@ def formats():
     """Return every stored format, as the current code writes it."""
     with tempfile.TemporaryDirectory() as folder:
         coordinator, sessions, history = map(describe_tables, create_databases(Path(folder)))
+        outbox_file.OutboxFile(Path(folder, "outbox.db")).close()
+        outbox = describe_tables(Path(folder, "outbox.db"))
+    outbox += describe_types(state=State, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
     others = [
@@ -128,6 +134,7 @@ def formats():
     return [
         Format("coordinator", store.FORMAT, coordinator),
         *others,
+        Format("outbox", outbox_file.FORMAT, outbox),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),
     ]
 

@@ -16,11 +16,12 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
-from cluster.users.permission import Permission
+from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.view.routing import access_point_of
 from cluster.wire import columns
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
+from cluster.wire.retention import WITHDRAWALS, withdrawal_notice
 
 
 class DetachedPublishers:
@@ -38,6 +39,7 @@ class DetachedPublishers:
         self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
         self._pending: Counter[str] = Counter()
         """The number of unacknowledged publications, by client id."""
+        self._notice_us = 0
 
     def has_pending(self, client_id: str) -> bool:
         """Return whether a publication on behalf of the client is not yet acknowledged."""
@@ -51,21 +53,39 @@ class DetachedPublishers:
         done: Callable[[], None] | None = None,
     ) -> None:
         """Publish on behalf of a client, and call `done` when the publication is acknowledged."""
+        self._publish(client.client_id, client.key, permission, publication, done)
+
+    def report_withdrawal(self, key: str, done: Callable[[], None]) -> None:
+        """Publish for uplinks that a key was withdrawn, and call `done` when that is acknowledged."""
+        # Like a will, each notice has a publisher instance of its own, so that it needs no order with the others.
+        self._notice_us = max(self._notice_us + 1, self._clock.time_us)
+        instance = self._notice_us << 11 | self._membership.slot
+        notice = DetachedPublication(instance, 1, withdrawal_notice(key), 0, "")
+        self._publish(WITHDRAWALS, client_key(self._membership.slot, 0), EVERYTHING_ALLOWED, notice, done)
+
+    def _publish(
+        self,
+        client_id: str,
+        routing_key: int,
+        permission: Permission,
+        publication: DetachedPublication,
+        done: Callable[[], None] | None,
+    ) -> None:
         assert self._membership.view is not None, "a publication before a view"
         number = self._sessions.number()
         key = client_key(self._membership.slot, number)
         session = Session(
             None,
-            client.client_id,
+            client_id,
             key,
             publication.instance,
-            Peer(ACCESS_POINT, access_point_of(self._membership.view, client.key)),
+            Peer(ACCESS_POINT, access_point_of(self._membership.view, routing_key)),
             self._sessions.outbox(1),
             permission=permission,
             publications=ClientPublications(key, is_mqtt=True, granted_window=1),
         )
         self._intake.begin(number, session)
-        self._pending[client.client_id] += 1
+        self._pending[client_id] += 1
         self._waiting.append((session, publication, done))
         if not self._membership.recovering:
             self._send_waiting()

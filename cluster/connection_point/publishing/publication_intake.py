@@ -41,6 +41,7 @@ from cluster.mqtt.publishing import Reading
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX
+from cluster.wire.retention import marked
 
 NO_CONNECTION = 1 << 62
 """A connection number that is never used, for requests whose reply is discarded."""
@@ -76,6 +77,7 @@ class PublicationIntake:
         self._payloads = payloads
         self._limits = config.client_limits
         self._flow = config.flow
+        self._marks_retained = config.valid.forwarded
         self._stores = config.output.path is not None
         self._clock = clock
         self._membership = membership
@@ -161,6 +163,8 @@ class PublicationIntake:
         )
         if session.permission.must_check(payload):
             lengths, payload = self._authorized(session, first, lengths, payload)
+        if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
+            lengths, payload = self._marked(session, frame, lengths, payload)
         taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
         self._recent.accepted.append(run)
@@ -214,6 +218,16 @@ class PublicationIntake:
         lengths, payload, refused = session.publications.refused.authorize(published, first, lengths, payload)
         self._counters["refused_publish"] += refused
         return lengths, payload
+
+    def _marked(self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
+        """Return the lengths and payload of retained publications with the marks that an uplink needs."""
+        pieces, limits = columns.cut(payload, columns.unpack(columns.UINT32, lengths)), self._limits
+        keys = [session.permission.replacing_key(key, is_mqtt=False) for key in frame.keys] or [""] * len(pieces)
+        pieces = [
+            marked(piece, frame.valid_for_ms, key, attributes_max=limits.attributes, string_bytes=limits.string_bytes)
+            for piece, key in zip(pieces, keys, strict=True)
+        ]
+        return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
     def _keep(self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int) -> None:
         """Retain a frame's publications for later subscribers. `payloads` have the user's role applied to them."""

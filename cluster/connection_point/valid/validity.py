@@ -146,6 +146,8 @@ class Validity:
         """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
+        self.report_withdrawal: Callable[[str, Callable[[], None]], None] | None = None
+        """With `valid.forwarded`, publishes that a key was withdrawn, and then calls its second argument."""
         self.warning = ""
         """A line for the operator's log. The consumer clears it."""
         self._next_warning_ms = 0
@@ -393,7 +395,11 @@ class Validity:
             answer = Refused(request, NotPermittedError.code, reason, None, None)
 
         def done() -> None:
-            self._when_written(partial(self._withdrawn, connection, answer))
+            reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
+            if self.report_withdrawal is None or is_mqtt or isinstance(answer, Refused):
+                reply()
+            else:
+                self.report_withdrawal(key, reply)
 
         self.replacing.claim({key: NOBODY}, permits=permits and check, deny=deny, done=done)
 
