@@ -34,6 +34,9 @@ class FilterError(KittiwakeError):
 class FilterNotPermittedError(FilterError):
     """A filter matches nothing that its user is allowed to receive."""
 
+    PREFIX = "never true: this user receives"
+    """How the reason begins. A client gets a plain FilterError, and recognises the cause by this text."""
+
 
 class ConfigError(KittiwakeError):
     """A configuration is unreadable, or has an unknown key or an invalid value. The message names the key."""

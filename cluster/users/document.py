@@ -134,7 +134,8 @@ class User(Settings, frozen=True, omit_defaults=True):
     anonymous: true makes this the user of all clients that send no user name. `any-name` also admits clients that send
     an unknown user name, whatever their password.
     listeners: The only listeners through which the user may log in: names from `mqtt.listeners`, `mqtt` for
-    `mqtt.port`, and `sdk` for `client_port`. An empty list allows all listeners and the web console.
+    `mqtt.port`, and `sdk` for `client_port`. The HTTP API needs `http` and `sdk`. An empty list allows all listeners
+    and the web console.
     """
 
     role: str

@@ -1,0 +1,83 @@
+"""The connections through which the HTTP API publishes for its callers.
+
+Requests with the same credentials share one client, so a request costs no login at the cluster, and concurrent
+requests travel in one frame.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+
+from actors.http.forms import HttpError
+from actors.http.logins import Caller
+from cluster.client import Client
+
+IDLE_S = 60.0
+CLIENTS_MAX = 1_000
+"""Maximum number of clients. Beyond it, the client that has been idle for longest is closed."""
+REQUESTS_MAX = 256
+"""Maximum number of requests that wait for one client's acknowledgements."""
+
+
+@dataclass(slots=True)
+class _SharedClient:
+    client: Client
+    requests: int = 0
+    used_s: float = 0.0
+
+
+class PublishingClients:
+    """A pool of cluster clients, one for each login. `connect` takes the arguments of `local_client`."""
+
+    def __init__(self, connect: Callable[..., Client]) -> None:
+        self._connect = connect
+        self._clients: dict[tuple[str, str], _SharedClient] = {}  # least recently used first
+        self._closing: set[asyncio.Task[None]] = set()
+
+    @contextlib.asynccontextmanager
+    async def client_of(self, caller: Caller) -> AsyncIterator[Client]:
+        """Yield the caller's connected client. Raises HttpError at a limit, and KittiwakeError if it cannot connect."""
+        login = caller.permission.user, caller.request.password if caller.permission.user else ""
+        shared = self._clients.pop(login, None)
+        if shared is None or shared.client.closed:
+            if len(self._clients) >= CLIENTS_MAX:
+                self._close_least_used()
+            shared = _SharedClient(self._connect(**caller.client_options(f"http-{secrets.token_hex(4)}")))
+        self._clients[login] = shared
+        if shared.requests >= REQUESTS_MAX:
+            raise HttpError(429, "too_many", f"{REQUESTS_MAX} requests of this user are waiting; nothing was published")
+        shared.requests += 1
+        try:
+            yield await shared.client
+        finally:
+            shared.requests -= 1
+            shared.used_s = time.monotonic()
+
+    async def close_idle(self) -> None:
+        """Close the clients that are no longer used, until cancelled. Then close all of them."""
+        try:
+            while True:
+                await asyncio.sleep(IDLE_S / 4)
+                for login, shared in list(self._clients.items()):
+                    if not shared.requests and time.monotonic() - shared.used_s > IDLE_S:
+                        self._close(login)
+        finally:
+            for login in list(self._clients):
+                self._close(login)
+            await asyncio.gather(*self._closing)
+
+    def _close_least_used(self) -> None:
+        login = next((login for login, shared in self._clients.items() if not shared.requests), None)
+        if login is None:
+            raise HttpError(429, "too_many", f"{CLIENTS_MAX:,} users are publishing at once; nothing was published")
+        self._close(login)
+
+    def _close(self, login: tuple[str, str]) -> None:
+        task = asyncio.create_task(self._clients.pop(login).client.close(timeout_s=1))
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)

@@ -1,0 +1,224 @@
+"""The routes that subscribe: `/v1/latest`, and the server-sent events of `/v1/events`.
+
+Each request has its own client, which never reconnects: a reconnect would leave a gap that the caller cannot see. The
+stream ends instead, and the caller's `Last-Event-ID` resumes it from the stored past.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from actors.http.forms import (
+    EventsParameters,
+    HttpError,
+    LatestParameters,
+    Parameters,
+    Problem,
+    Reading,
+    Readings,
+    Ticket,
+)
+from actors.http.logins import Caller, Logins
+from cluster.client import Client, Notification, Subscription
+from cluster.client.filters import has_rule
+from cluster.config import WebSettings
+from cluster.errors import KittiwakeError, RefusedError
+
+HEARTBEAT_S = 15.0
+"""Interval of the comments that keep proxies from closing an idle stream, and of the checks of its login."""
+WRITE_S = 60.0
+"""A stream is closed if its caller reads nothing for this long."""
+LATEST_S = 60.0
+OVERLAP_S: Final = 60
+"""How far before `Last-Event-ID` a stream resumes. Publishers are ordered only among themselves, not by time."""
+TICKET_S = 60
+TICKETS_MAX = 100
+"""Maximum number of unused tickets of one user. Beyond it, the oldest expires."""
+
+_encode = msgspec.json.Encoder().encode
+
+
+@dataclass(slots=True)
+class _IssuedTicket:
+    caller: Caller
+    ends_s: float
+    streams: int = 0
+
+
+class Receiving:
+    """The handlers of the subscribing routes. `connect` takes the arguments of `local_client`."""
+
+    def __init__(self, settings: WebSettings, logins: Logins, connect: Callable[..., Client]) -> None:
+        self._settings = settings
+        self._logins = logins
+        self._connect = connect
+        self._open: Counter[str] = Counter()  # by the caller's address
+        self._total = 0
+        self._tickets: dict[str, _IssuedTicket] = {}  # oldest first
+
+    async def ticket(self, _: web.Request, caller: Caller, __: Parameters, ___: bytes) -> Ticket:
+        now_s, user = time.monotonic(), caller.permission.user
+        self._tickets = {name: one for name, one in self._tickets.items() if one.streams or one.ends_s > now_s}
+        unused = [name for name, one in self._tickets.items() if not one.streams and one.caller.permission.user == user]
+        if len(unused) >= TICKETS_MAX:
+            del self._tickets[unused[0]]
+        self._tickets[name := secrets.token_urlsafe(32)] = _IssuedTicket(caller, now_s + TICKET_S)
+        return Ticket(name, TICKET_S)
+
+    async def ticket_holder(self, name: str) -> Caller:
+        """Return the caller to whom a ticket was issued. Raises RefusedError if the ticket or the login has ended."""
+        ticket = self._tickets.get(name)
+        if ticket is None or not (ticket.streams or ticket.ends_s > time.monotonic()):
+            raise RefusedError("the ticket is unknown or has expired; POST /v1/tickets issues one", code="login")
+        return await self._logins.check(ticket.caller.request)
+
+    async def latest(self, _: web.Request, caller: Caller, given: LatestParameters, __: bytes) -> Readings:
+        if has_rule(given.filter):
+            raise HttpError(400, "filter", "/v1/latest takes a filter without a rule; use /v1/events for rules")
+        if given.since is not None and given.per is None:
+            raise HttpError(400, "parameter", "since needs per, the attribute that names a device")
+        newest: dict[object, Notification] = {}
+
+        def add(found: list[Notification]) -> None:
+            for one in found:
+                value = None if given.per is None else one.attributes.get(given.per)
+                key = one if given.per is None else (value, isinstance(value, bool))
+                if (given.per is None or value is not None) and one.time >= newest.get(key, one).time:
+                    newest[key] = one
+            if len(newest) > given.limit:
+                raise HttpError(
+                    422, "limit", f"more than {given.limit:,} readings match; narrow the filter or raise limit"
+                )
+
+        try:
+            async with self._client_of(caller) as client, asyncio.timeout(LATEST_S):
+                if given.since is None:
+                    retained = await client.subscribe(given.filter, policy="disconnect", initial="valid", wakes=False)
+                    add(await retained.caught_up())
+                else:
+                    past = await client.subscribe(given.filter, since=given.since, before="now", wakes=False)
+                    while batch := await past.take():
+                        add(batch)
+        except TimeoutError:
+            raise HttpError(504, "timeout", f"the search took more than {LATEST_S:g} s; narrow it") from None
+        return Readings([_reading(one) for one in sorted(newest.values(), key=lambda one: one.time)])
+
+    async def events(
+        self, request: web.Request, caller: Caller, given: EventsParameters, _: bytes
+    ) -> web.StreamResponse:
+        resumed = _resume_time(request.headers.get("Last-Event-ID", ""))
+        headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+        response = web.StreamResponse(headers=headers)
+        async with self._client_of(caller, given.ticket) as client:
+            opened_s = time.time()
+            stream, gap = await _subscribe(client, given, resumed)
+            await response.prepare(request)
+            # An id before the first event lets a caller resume who has received nothing yet.
+            start = b"id: %.3f\n" % opened_s if gap or (resumed is None and given.since is None) else b""
+            try:
+                try:
+                    await _write(response, b"retry: 1000\n" + start + b"\n" + gap)
+                    await self._forward(stream, response, caller)
+                    await _write(response, _event("end", {}))
+                except KittiwakeError as error:
+                    await _write(response, _event("failure", Problem(str(error), error.code)))
+            except ConnectionError:
+                if request.transport is not None:
+                    request.transport.abort()
+        return response
+
+    async def _forward(self, stream: Subscription, response: web.StreamResponse, caller: Caller) -> None:
+        """Write the notifications as events until the subscription ends."""
+        loop = asyncio.get_running_loop()
+        while True:
+            with contextlib.suppress(TimeoutError):
+                due_s = loop.time() + HEARTBEAT_S
+                while loop.time() < due_s:
+                    async with asyncio.timeout_at(due_s):
+                        batch = await stream.take(256)
+                    if not batch:
+                        return
+                    await _write(response, b"".join(map(_notification_event, batch)))
+            await self._logins.check(caller.request)
+            await _write(response, b":\n\n")
+
+    @contextlib.asynccontextmanager
+    async def _client_of(self, caller: Caller, ticket_name: str = "") -> AsyncIterator[Client]:
+        """Yield a new client of the caller, within the limits for open pages. The ticket lasts while it is open."""
+        address, settings = caller.request.address, self._settings
+        if self._total >= settings.viewers or self._open[address] >= settings.viewers_per_address:
+            raise HttpError(429, "too_many", "too many subscriptions are open (web.viewers, web.viewers_per_address)")
+        ticket = self._tickets.get(ticket_name) or _IssuedTicket(caller, 0)
+        self._total += 1
+        self._open[address] += 1
+        ticket.streams += 1
+        try:
+            async with self._connect(
+                **caller.client_options(f"http-{secrets.token_hex(4)}"), reconnect=False
+            ) as client:
+                yield client
+        finally:
+            self._total -= 1
+            self._open[address] -= 1
+            if not self._open[address]:
+                del self._open[address]
+            ticket.streams -= 1
+            ticket.ends_s = time.monotonic() + TICKET_S
+
+
+async def _subscribe(client: Client, given: EventsParameters, resumed: datetime | None) -> tuple[Subscription, bytes]:
+    """Open a stream's subscription. Also return a `gap` event if the stream cannot resume where it had stopped."""
+    gap = b""
+    if resumed is not None:
+        try:
+            if has_rule(given.filter):
+                raise RefusedError("the rule has restarted without its state", code="restarted")
+            if given.initial == "valid":
+                raise RefusedError("the stream begins again with the retained readings", code="initial")
+            return await client.subscribe(given.filter, policy="disconnect", since=resumed), b""
+        except RefusedError as error:
+            gap = _event("gap", Problem(f"events since the last one may be missing: {error}", error.code))
+    since = given.since if resumed is None else None
+    return await client.subscribe(given.filter, policy="disconnect", initial=given.initial, since=since), gap
+
+
+def _resume_time(last_id: str) -> datetime | None:
+    try:
+        return datetime.fromtimestamp(float(last_id) - OVERLAP_S, UTC) if last_id else None
+    except (ValueError, OverflowError, OSError):
+        raise HttpError(400, "parameter", "Last-Event-ID is not the id of an event") from None
+
+
+async def _write(response: web.StreamResponse, data: bytes) -> None:
+    try:
+        async with asyncio.timeout(WRITE_S):
+            await response.write(data)
+    except TimeoutError:
+        raise ConnectionAbortedError("the caller does not read") from None
+
+
+def _event(name: str, data: object) -> bytes:
+    return b"event: %b\ndata: %b\n\n" % (name.encode(), _encode(data))
+
+
+def _notification_event(one: Notification) -> bytes:
+    return b"id: %.3f\ndata: %b\n\n" % (one.time, _encode(_reading(one)))
+
+
+def _reading(one: Notification) -> Reading:
+    reading = Reading(one.publisher, one.sequence, one.time, one.attributes, one.initial)
+    if one.number:
+        reading.what, reading.at, reading.since, reading.rank = one.what, one.at, one.since, one.rank
+        reading.per = list(one.per) if isinstance(one.per, tuple) else one.per
+    return reading

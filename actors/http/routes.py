@@ -1,0 +1,250 @@
+"""The table of the HTTP API's routes, and the steps that they share: login, parameters, body and errors.
+
+Every failure is a JSON `Problem`. A request is authenticated before its body is read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from actors.http import forms
+from actors.http.clients import PublishingClients
+from actors.http.forms import BODY_BYTES, HttpError, Problem
+from actors.http.logins import CHALLENGE, Caller, Logins
+from actors.http.openapi import EVENT_STREAM, Route, openapi_document
+from actors.http.publishing import Publishing
+from actors.http.receiving import Receiving
+from actors.web.guard import visitor_address
+from actors.web.site import Site
+from cluster.errors import ConnectionLostError, FilterNotPermittedError, KittiwakeError
+
+BODY_S = 30.0
+BODIES_BYTES = 64 << 20
+"""Maximum total size of the bodies of the requests in progress."""
+
+_STATUS: Final = {
+    **dict.fromkeys(("login", "expired"), 401),
+    **dict.fromkeys(("permission", "client_id"), 403),
+    **dict.fromkeys(("too_many", "busy"), 429),
+    **dict.fromkeys(("unavailable", "config", "error"), 503),
+    "filter": 400,
+}
+"""The HTTP status for an error code. Other refusals get 422, and lost connections 503."""
+_RETRY: Final = {"Retry-After": "1"}
+_HEADERS: Final = {401: CHALLENGE, 429: _RETRY, 503: _RETRY}
+
+_READING: Final = {"type": "object", "examples": [{"station": 28, "no2": 41.5}]}
+_UPLINK: Final = {"application/json": {"type": "object"}}
+
+ROUTES: Final = (
+    Route(
+        "POST",
+        "/v1/publish",
+        "readings",
+        "Publish a JSON object, an array of objects, or JSON lines.",
+        forms.PublishParameters,
+        forms.Published,
+        {
+            "application/json": {"anyOf": [_READING, {"type": "array", "items": _READING}]},
+            "application/x-ndjson": {"type": "string"},
+        },
+    ),
+    Route(
+        "POST",
+        "/v1/topics/{topic}",
+        "message",
+        "Publish a payload on an MQTT topic. The topic may contain slashes.",
+        forms.TopicParameters,
+        forms.Published,
+        {"application/octet-stream": {"type": "string", "format": "binary"}},
+    ),
+    Route(
+        "POST",
+        "/v1/things-stack",
+        "things_stack",
+        "Publish an uplink from a webhook of The Things Stack.",
+        forms.AckParameters,
+        forms.Published,
+        _UPLINK,
+        ignores=True,
+    ),
+    Route(
+        "POST",
+        "/v1/chirpstack",
+        "chirpstack",
+        "Publish an uplink from the HTTP integration of ChirpStack 4.",
+        forms.ChirpStackParameters,
+        forms.Published,
+        _UPLINK,
+        ignores=True,
+    ),
+    Route(
+        "GET",
+        "/v1/latest",
+        "latest",
+        "Return the retained readings that match, or with `since` the last reading of each device.",
+        forms.LatestParameters,
+        forms.Readings,
+    ),
+    Route(
+        "GET",
+        "/v1/events",
+        "events",
+        "Stream the matching readings, or a rule's results, as server-sent events.",
+        forms.EventsParameters,
+        EVENT_STREAM,
+    ),
+    Route(
+        "POST",
+        "/v1/tickets",
+        "ticket",
+        "Issue a ticket for a browser's EventSource, which cannot send a login.",
+        forms.Parameters,
+        forms.Ticket,
+    ),
+)
+
+_Handler = Callable[[web.Request, Caller, Any, bytes], Awaitable[Any]]
+
+
+def install(app: web.Application, site: Site) -> None:
+    """Add the routes under `/v1/`."""
+    api = _Api(site)
+    document = msgspec.json.encode(openapi_document(ROUTES))
+
+    async def describe(_: web.Request) -> web.Response:
+        return web.Response(body=document, content_type="application/json")
+
+    routes = web.Application(middlewares=[_as_problem])
+    routes.router.add_get("/openapi.json", describe)
+    for route in ROUTES:
+        resource = routes.router.add_resource(route.path.removeprefix("/v1").replace("{topic}", r"{topic:[\s\S]+}"))
+        resource.add_route(route.method, api.handler(route))
+        resource.add_route("OPTIONS", partial(_preflight, route.method))
+    routes.cleanup_ctx.append(api.running)
+    routes.on_response_prepare.append(_allow_origin)
+    app.add_subapp("/v1", routes)
+
+
+class _Api:
+    def __init__(self, site: Site) -> None:
+        self._settings = site.config.web
+        self._logins = Logins(site.config)
+        self._clients = PublishingClients(site.connect)
+        self._publishing = Publishing(site.config, self._clients)
+        self._receiving = Receiving(self._settings, self._logins, site.connect)
+        self._bodies_bytes = 0
+
+    async def running(self, _: web.Application) -> AsyncIterator[None]:
+        task = asyncio.create_task(self._clients.close_idle())
+        yield
+        task.cancel()
+        await asyncio.wait([task])
+
+    def handler(self, route: Route) -> Handler:
+        act: _Handler = getattr(self._publishing if route.bodies else self._receiving, route.name)
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            if route.result == EVENT_STREAM and (ticket := request.query.get("ticket")):
+                caller = await self._receiving.ticket_holder(ticket)
+            else:
+                caller = await self._logins.authenticate(request, visitor_address(request, self._settings))
+            parameters = _parameters(request, route.parameters)
+            async with self._body(request) as body:
+                result = await act(request, caller, parameters, body)
+            if isinstance(result, web.StreamResponse):
+                return result
+            return web.Response(status=204) if result is None else _json(200, result)
+
+        return handle
+
+    @contextlib.asynccontextmanager
+    async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
+        """Yield a request's decompressed body, and count it against the limits until the block ends."""
+        too_large = f"the body is larger than {BODY_BYTES:,} bytes; send several requests"
+        if (request.content_length or 0) > BODY_BYTES:
+            raise HttpError(413, "too_large", too_large)
+        body, content = bytearray(), request.content
+        try:
+            try:
+                async with asyncio.timeout(BODY_S):
+                    while not content.at_eof():
+                        chunk = await content.readany()
+                        body += chunk
+                        self._bodies_bytes += len(chunk)
+                        if len(body) > BODY_BYTES:
+                            raise HttpError(413, "too_large", too_large)
+                        if self._bodies_bytes > BODIES_BYTES:
+                            raise HttpError(429, "too_many", "too many large requests at once; nothing was published")
+            except TimeoutError:
+                raise HttpError(408, "timeout", f"the body did not arrive within {BODY_S:g} s") from None
+            except web.RequestPayloadError:
+                raise HttpError(400, "malformed", "the body does not match its Content-Encoding or length") from None
+            yield bytes(body)
+        finally:
+            self._bodies_bytes -= len(body)
+
+
+def _parameters(request: web.Request, kind: type[forms.Parameters]) -> forms.Parameters:
+    if not request.query_string:
+        return kind()
+    given = dict(request.query)
+    known = kind.__struct_fields__
+    for name in given:
+        if name not in known:
+            raise HttpError(400, "parameter", f"unknown parameter {name[:64]!r}; known: {', '.join(known) or 'none'}")
+        if len(request.query.getall(name)) > 1:
+            raise HttpError(400, "parameter", f"the parameter {name} is given more than once")
+    try:
+        return msgspec.convert(given, kind, strict=False)
+    except (msgspec.ValidationError, UnicodeError) as error:
+        raise HttpError(400, "parameter", str(error).replace("$.", "")) from None
+
+
+@web.middleware
+async def _as_problem(request: web.Request, handler: Handler) -> web.StreamResponse:
+    try:
+        return await handler(request)
+    except HttpError as error:
+        return _json(error.status, error.problem)
+    except KittiwakeError as error:
+        code = "permission" if str(error).startswith(FilterNotPermittedError.PREFIX) else error.code
+        return _json(
+            _STATUS.get(code, 503 if isinstance(error, ConnectionLostError) else 422), Problem(str(error), code)
+        )
+    except web.HTTPMethodNotAllowed as error:
+        response = _json(405, Problem(f"this route takes only {error.headers['Allow']}", "method"))
+        response.headers["Allow"] = error.headers["Allow"]
+        return response
+    except web.HTTPNotFound:
+        return _json(404, Problem("there is no such route; /v1/openapi.json lists them", "route"))
+
+
+def _json(status: int, document: object) -> web.Response:
+    headers = {"Cache-Control": "no-store", **_HEADERS.get(status, {})}
+    return web.Response(
+        status=status, body=msgspec.json.encode(document), content_type="application/json", headers=headers
+    )
+
+
+async def _preflight(method: str, _: web.Request) -> web.Response:
+    allowed = {
+        "Allow": f"{method},OPTIONS",
+        "Access-Control-Allow-Headers": "Authorization, Content-Type, Last-Event-ID",
+    }
+    return web.Response(status=204, headers=allowed)
+
+
+async def _allow_origin(request: web.Request, response: web.StreamResponse) -> None:
+    """Let the calling site read the response. `actors/web/guard.py` has refused the sites outside `web.names`."""
+    if origin := request.headers.get("Origin"):
+        response.headers["Access-Control-Allow-Origin"] = origin
+        response.headers["Vary"] = "Origin"
