@@ -21,6 +21,7 @@ from cluster.language.encoding import decode_normal, encode_normal
 from cluster.language.filter import parse
 from cluster.language.limits import FilterLimits
 from cluster.language.normal import NormalForm
+from cluster.language.normalise import Work
 from cluster.language.printer import text_of
 from cluster.wire.frames import ListedSource, ListSources, Refused, SourcesListed
 
@@ -28,7 +29,9 @@ PAGE_US: Final = 4_000
 """The estimated CPU time after which a reply ends, and the client must ask for the rest."""
 PAGE_BYTES: Final = 48 << 10
 REQUEST_US, TEST_US = 30, 10
-"""The estimated CPU time of a request, and of comparing two conjunctions."""
+"""The estimated CPU time of a request, and of comparing two conjunctions, in microseconds."""
+BYTES_PER_US: Final = 10
+"""Long lists and polygons make a comparison slower by about this rate."""
 REMOVALS_KEPT: Final = 4_096
 """How many removed sources are remembered at least. A client that has missed more lists all sources again."""
 _LIMITS: Final = FilterLimits(conjunctions=32)
@@ -75,6 +78,7 @@ class SourceDirectory:
 
     def answer(self, request: ListSources, permitted: NormalForm) -> tuple[SourcesListed | Refused, int]:
         """Return the reply for a user who may receive `permitted`, and its estimated CPU time in microseconds."""
+        merges = Work.merges
         try:
             wanted = _form_of(request.filter)
         except FilterError as error:
@@ -86,7 +90,7 @@ class SourceDirectory:
             seen, removals_seen = 0, self._version
         sources: list[ListedSource] = []
         gone: list[int] = []
-        cost_us, size = REQUEST_US, 0
+        cost_us, size = 0, 0
         for index in range(bisect_right(self._log, seen, key=lambda change: change[0]), len(self._log)):
             if cost_us >= PAGE_US or size >= PAGE_BYTES:
                 break
@@ -97,6 +101,7 @@ class SourceDirectory:
                 continue
             if entry is not None:
                 cost_us += TEST_US * len(entry.form) * (len(wanted) + len(permitted))
+                cost_us += (len(request.filter) + len(entry.listed.form)) // BYTES_PER_US
                 if could_match(entry.card, wanted) and (permitted == EVERYTHING or is_covered(entry.form, permitted)):
                     sources.append(entry.listed)
                     size += len(entry.listed.form) + len(entry.listed.details) + len(entry.listed.publisher)
@@ -105,6 +110,7 @@ class SourceDirectory:
                 gone.append(id)
         else:
             seen = self._version
+        cost_us += REQUEST_US + len(request.filter) + len(permitted) + TEST_US * (Work.merges - merges)
         versions = seen, max(seen, removals_seen)
         return SourcesListed(request.request, view, versions, restarts, seen < self._version, sources, gone), cost_us
 
