@@ -1,4 +1,5 @@
-# A gateway that forwards readings to a cluster, under its owner's privacy rules: kittiwake edge edge.yaml
+# A gateway that forwards readings to a cluster, under its owner's privacy rules.
+# Start it with: kittiwake edge edge.yaml
 name: house-7
 data_directory: data
 

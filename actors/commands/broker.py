@@ -32,6 +32,7 @@ from cluster.loopback import is_loopback
 from cluster.messages import MATCHER
 
 if TYPE_CHECKING:
+    from actors.edge.site import Site
     from actors.launch import Broker
 
 WATCH_S = 1.0
@@ -104,17 +105,25 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
             f"using the data in {kept}, where an earlier version stored it. A relative data_directory is now resolved "
             f"from the folder of {path}: you can move the data there"
         )
+    site = _site(config, path)
     try:
         if config.is_detached:
             run(lambda signals: _up_detached(config, signals, fresh, detach))
         elif detach:
             raise click.UsageError("--detach requires store.url and ray.address in the configuration")
         else:
-            run(lambda signals: _up(config, signals, fresh, path))
+            run(lambda signals: _up(site, signals, fresh, path))
     except Interrupted:
         if detach:
             raise
         report("no longer attached; a running cluster serves until `kittiwake stop`" if config.is_detached else "down")
+
+
+def _site(config: Config, path: str | None) -> Site:
+    from actors.edge.settings import load_edge_settings
+    from actors.edge.site import Site
+
+    return Site(config, load_edge_settings(path), path)
 
 
 def placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
@@ -180,14 +189,14 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
     return "\n".join(lines)
 
 
-async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | None) -> None:
+async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None) -> None:
     from actors.launch import launch
     from actors.sinks.supervisor import running_sinks
     from actors.web.addresses import address_lines
     from actors.web.child import web_child
     from actors.web.listening import check_page
 
-    begun_s = time.monotonic()
+    config, begun_s = site.config, time.monotonic()
     check_page(config)
     async with (
         launch(config, fresh=fresh, say=report) as broker,
@@ -195,6 +204,7 @@ async def _up(config: Config, signals: SignalHandlers, fresh: bool, path: str | 
         contextlib.AsyncExitStack() as stack,
     ):
         signals.arm()
+        await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
         place = short_path(config.directory) if config.store.url is None else "the store"
         _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")

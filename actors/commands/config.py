@@ -21,6 +21,7 @@ KINDS = (".yaml", ".yml", ".json", ".cfg", ".env")
 MADE = {
     "settings": "Every setting of a cluster, with its default and what it means.",
     "service": "A systemd unit that starts the broker at boot.",
+    "edge-service": "A systemd unit that starts `kittiwake edge` at boot.",
 }
 """Names and descriptions of the examples that `kittiwake config` generates rather than reads from a file."""
 
@@ -76,18 +77,18 @@ def list_files() -> None:
     "config_path",
     type=click.Path(dir_okay=False, exists=True),
     metavar="FILE",
-    help="With `service`: the cluster's YAML file that the unit starts.",
+    help="With `service` or `edge-service`: the YAML file that the unit starts.",
 )
 def show(name: str, config_path: str | None) -> None:
     """Print the example file NAME. `kittiwake config list` shows the names.
 
-    `settings` prints every configuration key with its default, and `service` prints a systemd unit.
+    `settings` prints every configuration key with its default, and `service` and `edge-service` print a systemd unit.
     """
-    if name == "service":
-        click.echo(SERVICE.format(command=_unit_command(config_path)), nl=False)
+    if name in ("service", "edge-service"):
+        click.echo(SERVICE.format(command=_unit_command("up" if name == "service" else "edge", config_path)), nl=False)
         return
     if config_path is not None:
-        raise click.UsageError("--config applies only to `service`")
+        raise click.UsageError("--config applies only to `service` and `edge-service`")
     if name == "settings":
         from actors.commands.settings import as_yaml
 
@@ -151,11 +152,11 @@ def _first_line(path: Path) -> str:
     return first.removeprefix("# ") if first.startswith("#") else "A Grafana dashboard."
 
 
-def _unit_command(config_path: str | None) -> str:
+def _unit_command(subcommand: str, config_path: str | None) -> str:
     """Return the unit's ExecStart line, with absolute paths and with `%` and `$` escaped for systemd."""
     here = shutil.which(sys.argv[0]) or shutil.which("kittiwake")
     command: Sequence[str] = [str(Path(here).absolute())] if here else [sys.executable, "-m", "actors.cli"]
     if config_path is not None:
         config_path = str(Path(config_path).absolute())
-    words = [*command, "up", *([] if config_path is None else ["--config", config_path])]
+    words = [*command, subcommand, *([] if config_path is None else ["--config", config_path])]
     return " ".join(shlex.quote(word).replace("%", "%%").replace("$", "$$") for word in words)

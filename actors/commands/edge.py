@@ -1,45 +1,240 @@
-"""`kittiwake edge`: runs a complete broker in one process."""
+"""`kittiwake edge`: runs a complete broker in one process, and inspects its uplink and privacy rules."""
 
 from __future__ import annotations
 
+import contextlib
+import gc
+import logging
+import sys
 import time
+from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
+from msgspec.structs import replace
 
-from actors.commands.broker import access_warnings, placed, report, short_path
-from actors.commands.choosing import given_config
-from actors.commands.failures import Interrupted
+from actors.commands.choosing import chosen_config, given_config
+from actors.commands.duration import DurationType
+from actors.commands.failures import CommandFailure, Interrupted
+from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
-from actors.commands.status import mqtt_line
 from cluster.config import Config, load_config
+from cluster.uplink.settings import BrokerSettings
+
+if TYPE_CHECKING:
+    from actors.edge.site import Site
+    from cluster.uplink.reading import Reading
+
+YOUNG_OBJECTS = 20_000
+"""The garbage collector's first threshold, as in the slices of a cluster."""
 
 
-@click.command(short_help="Run a broker in one process, for a gateway.")
+class RunsByDefault(click.Group):
+    """A group whose arguments go to its command `run`, unless they begin with another command's name."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_named = bool(args) and args[0] in (*self.commands, *ctx.help_option_names)
+        return super().parse_args(ctx, args if is_named or ctx.resilient_parsing else ["run", *args])
+
+
+@click.group(cls=RunsByDefault, short_help="Run a broker in one process, for a gateway.")
+def edge() -> None:
+    """Run a complete broker in one process, without Ray, and optionally forward its readings to a cluster.
+
+    Without a command, this is `kittiwake edge run`, whose help lists the options.
+
+    \b
+    kittiwake edge                                          a broker for this machine
+    kittiwake edge --upstream kittiwake://city:7400         also forward the readings that are wanted there
+    kittiwake edge edge.yaml                                with privacy rules; see `kittiwake config show edge`
+    kittiwake edge status
+    """
+
+
+@edge.command("run", short_help="Run the broker. This is the default.")
 @click.argument("file", required=False)
-@click.option("--config", "config_path", metavar="FILE", help="The same as FILE.")
+@click.option("--config", "config_path", metavar="FILE", help="The same as the argument FILE.")
 @click.option("--port", type=click.IntRange(0, 65535), metavar="PORT", help="Client port; 0 picks a free port.")
 @click.option("--directory", type=click.Path(file_okay=False), metavar="DIRECTORY", help="Data directory.")
-@click.option("--fresh", is_flag=True, help="Discard the state of an earlier cluster in the data directory.")
-def edge(file: str | None, config_path: str | None, port: int | None, directory: str | None, fresh: bool) -> None:
-    """Run a broker in one process, without Ray, until SIGINT (Ctrl-C) or SIGTERM."""
+@click.option(
+    "--fresh",
+    is_flag=True,
+    help="Discard the durable sessions and retained publications in the data directory. The outbox is kept.",
+)
+@click.option("--upstream", "url", metavar="URL", help="The cluster to which readings are forwarded.")
+@click.option("--user", metavar="NAME", help="User name for the login upstream.")
+@click.option("--password-file", type=click.Path(dir_okay=False), help="A file with that user's secret.")
+@click.option("--ca", type=click.Path(dir_okay=False), help="For kittiwakes://: the CA certificates to trust.")
+@click.option("--prefix", metavar="TEXT", help="Topic levels to put before each topic that leaves, such as houses/7/.")
+def run_edge(
+    file: str | None,
+    config_path: str | None,
+    port: int | None,
+    directory: str | None,
+    fresh: bool,
+    prefix: str | None,
+    **upstream: Any,
+) -> None:
+    """Run the broker until SIGINT (Ctrl-C) or SIGTERM. It resumes from the data directory, as `kittiwake up` does.
+
+    FILE is a cluster's configuration, which may also have the keys upstream, prefix, outbox, down and privacy. The
+    options override it. KITTIWAKE_CONFIG is the default for FILE.
+
+    When clients can connect, the broker's URL is printed to stdout.
+    """
+    from actors.commands.broker import placed, report
+    from actors.edge.settings import load_edge_settings
+    from actors.edge.site import Site
+
+    if file is not None and config_path is not None:
+        raise click.UsageError("FILE and --config both name the configuration: give only one")
     path = given_config(file or config_path)
     config = placed(Config() if path is None else load_config(path), path, port, directory)
+    settings = load_edge_settings(path)
+    if given := {key: value for key, value in upstream.items() if value is not None}:
+        if settings.upstream is None and "url" not in given:
+            raise click.UsageError("--user, --password-file and --ca need --upstream")
+        settings = replace(settings, upstream=replace(settings.upstream or BrokerSettings(""), **given))
+    site = Site(config, settings if prefix is None else replace(settings, prefix=prefix), path)
+    logging.basicConfig(level=logging.WARNING, format="kittiwake: %(message)s")
     try:
-        run(lambda _: _serve(config, fresh), fast=True)
+        run(lambda _: _serve(site, fresh), fast=True)
     except Interrupted:
         report("down")
 
 
-async def _serve(config: Config, fresh: bool) -> None:
+async def _serve(site: Site, fresh: bool) -> None:
+    from actors.commands.broker import access_warnings, report, short_path
+    from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
     from actors.sinks.supervisor import running_sinks
 
-    begun_s = time.monotonic()
-    async with single_process_broker(config, fresh=fresh, report=report) as broker, running_sinks(config, report):
+    config = site.config
+    async with contextlib.AsyncExitStack() as stack:
+        started = single_process_broker(config, fresh=fresh, report=report, more_series=site.series)
+        broker = await stack.enter_async_context(started)
+        await stack.enter_async_context(site.running(report))
+        await stack.enter_async_context(running_sinks(config, report))
+        gc.freeze()  # full collections would otherwise scan all modules, and pause every layer at once
+        gc.set_threshold(YOUNG_OBJECTS, 100, 20)
         for endpoint in broker.endpoints:
             click.echo(endpoint)
-        took_s = time.monotonic() - begun_s
-        ready = f"ready on {broker.url} after {took_s:.1f} s, data in {short_path(config.directory)}; Ctrl-C ends it"
+        ready = f"ready on {broker.url}, data in {short_path(config.directory)}; Ctrl-C ends it"
         for line in (ready, *mqtt_line(broker.mqtt_addresses, config), *access_warnings(config)):
             click.echo(line, err=True)
         await broker.serve_forever()
+
+
+@edge.command(short_help="Show the uplink, the outbox and the counters.")
+@cluster_option
+@json_option
+@click.option(
+    "--max-cut",
+    type=DurationType(),
+    default="1h",
+    show_default=True,
+    help="The longest outage of the uplink that counts as healthy.",
+)
+@click.pass_context
+def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: float) -> None:
+    """Show the uplink of the broker on this machine. `kittiwake status` shows the broker itself.
+
+    Exit code 1 if no uplink runs, if it has been cut for longer than --max-cut, if a reading was dropped or refused
+    within a day, or if there is a problem such as a full disk or invalid privacy rules.
+    """
+    from actors.edge.control import uplink_report
+
+    found = uplink_report(chosen_config(config_path).directory)
+    click.echo(msgspec.json.format(msgspec.json.encode(found)) if as_json else "\n".join(found.lines()))
+    ctx.exit(0 if found.is_healthy(max_cut) else 1)
+
+
+@edge.command(short_help="Print the last readings that have left.")
+@cluster_option
+def sent(config_path: str | None) -> None:
+    """Print the last 100 readings that the running uplink has sent, as they left, as JSON lines."""
+    for document in _ask(config_path, "sent"):
+        click.echo(msgspec.json.encode(document))
+
+
+@edge.command(short_help="Print or retry the readings that upstream has refused.")
+@cluster_option
+@click.option("--retry", is_flag=True, help="Queue them again, for example after the user's role has been changed.")
+def refused(config_path: str | None, retry: bool) -> None:
+    """Print the readings that upstream has refused, before the privacy rules and with the reason, as JSON lines."""
+    if retry:
+        click.echo(f"{plural(_ask(config_path, 'retry'), 'reading')} queued again")
+        return
+    for document in _ask(config_path, "refused"):
+        click.echo(msgspec.json.encode(document))
+
+
+def _ask(config_path: str | None, request: str) -> Any:
+    from actors.edge.control import ask_uplink
+
+    return ask_uplink(chosen_config(config_path).directory, request)
+
+
+@edge.command(short_help="Check a file, and show what would leave of a reading.")
+@click.argument("file")
+@click.argument("reading", required=False)
+@click.option("--topic", help="Treat READING as the payload of an MQTT message with this topic.")
+def check(file: str, reading: str | None, topic: str | None) -> None:
+    """Check an edge's FILE, and print what its privacy rules would let leave of READING. No broker needs to run.
+
+    READING is a JSON object, or - for one reading per line of stdin. Exit code 1 if the file has a problem.
+
+    \b
+    kittiwake edge check edge.yaml
+    kittiwake edge check edge.yaml '{"kind": "air", "no2": 41.5, "name": "Ana"}'
+    kittiwake edge check edge.yaml 2349 --topic home/meter/power
+    """
+    from actors.edge.control import reading_document
+    from actors.edge.settings import load_edge_settings
+    from actors.edge.site import Site
+    from cluster.uplink.forms import Route, gateway_stamp
+    from cluster.uplink.privacy.rules import EXPLANATIONS
+    from cluster.uplink.reading import Leaves
+
+    settings = load_edge_settings(file)
+    site = Site(load_config(file), replace(settings, upstream=settings.upstream or BrokerSettings("localhost")), file)
+    privacy = site.rules.compiled(site.privacy_compiler(b""))
+    if privacy is None or site.rules.problems():
+        raise CommandFailure(site.rules.error or "\n".join(site.rules.problems()))
+    if reading is None:
+        click.echo(f"{file} is valid")
+        return
+    route = Route(site.settings.prefix, stamp=gateway_stamp)
+    for line in filter(bytes.strip, sys.stdin.buffer) if reading == "-" else [reading.encode(errors="surrogateescape")]:
+        raw = _reading(site.config, line.rstrip(b"\r\n"), topic)
+        names, now_us = list(raw.attributes), raw.time_us
+        outcome = route.outgoing(raw, privacy, now_us)
+        assert outcome is not None, "a reading without an expiry has expired"
+        if isinstance(outcome, Leaves):
+            removed = [name for name in names if name not in outcome.reading.attributes]
+            waits_s = round(max(outcome.not_before_us - now_us, 0) / 1e6)
+            document = {"leaves": True, **reading_document(outcome.reading), "removed": removed, "waits_s": waits_s}
+        else:
+            document = {"leaves": False, "rule": outcome.rule, "reason": EXPLANATIONS[outcome.rule]}
+        click.echo(msgspec.json.encode(document))
+
+
+def _reading(config: Config, text: bytes, topic: str | None) -> Reading:
+    """Return the reading that the broker would make of a JSON object, or of an MQTT message with this topic."""
+    from cluster.connection_point.mqtt.payload_rules import payload_reader
+    from cluster.language.normal import Value
+    from cluster.mqtt.topics import is_topic
+    from cluster.readings.devices import with_devices
+    from cluster.uplink.reading import Reading
+    from cluster.wire.content import Content
+
+    now_us = time.time_ns() // 1000
+    if topic is not None:
+        if not is_topic(topic):
+            raise click.BadParameter(f"{topic!r} is not a topic name", param_hint="--topic")
+        attributes = payload_reader(with_devices(config)).attributes(topic, text)
+        return Reading(attributes, Content(payload=text), time_us=now_us)
+    try:
+        return Reading(msgspec.json.decode(text, type=dict[str, Value]), time_us=now_us)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CommandFailure(f"the reading is not a flat JSON object ({error}); --topic reads any payload") from None

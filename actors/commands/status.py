@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
@@ -22,6 +23,7 @@ from actors.startup.addresses import client_addresses, member_addresses
 from actors.storage.stored_users import local_users_warning
 from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
+from cluster.errors import KittiwakeError
 from cluster.folding.skips import REASONS
 
 ADDRESSES = 4
@@ -94,6 +96,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *output_line(view.status, config),
             *retained_line(view.status),
             *sink_lines(view.status),
+            *uplink_line(config),
             *local_users_warning(config),
             *([f"the users are unchanged: {failed}"] if failed else []),
         ]
@@ -110,6 +113,20 @@ def sink_lines(document: Mapping[str, Any]) -> list[str]:
             state = "has failed" if one["state"] == "failed" else f"is {one['state']}"
             lines.append(f"sink {name} {state}{losses}; see `kittiwake sink list`")
     return lines
+
+
+def uplink_line(config: Config) -> list[str]:
+    """Return a line about the cluster's uplink, if it has one."""
+    from actors.edge.control import NoUplink, uplink_report
+
+    try:
+        found = uplink_report(config.directory)
+    except NoUplink:
+        return []
+    except KittiwakeError as error:
+        return [str(error)]
+    state = "is cut" if not found.up.connected else "is connected" if found.is_healthy(math.inf) else "has a problem"
+    return [f"the uplink to {found.destination} {state}; see `kittiwake edge status`"]
 
 
 def machine_lines(document: Mapping[str, Any]) -> list[str]:

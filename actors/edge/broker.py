@@ -11,7 +11,7 @@ import contextlib
 import logging
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -31,7 +31,9 @@ from cluster.client.address import join_url, parse_address
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.index import warm
 from cluster.messages import COORDINATOR_PEER, Drain, Received
+from cluster.metrics.series import Series
 from cluster.readings.devices import with_devices
 from cluster.users.secrets import internal_secret
 
@@ -85,7 +87,9 @@ class SingleProcessBroker:
         error = await asyncio.shield(self._failure)
         raise KittiwakeError(f"the coordinator has failed: {error}; the next start resumes from the data") from error
 
-    async def _start(self, users: UsersFile, stack: contextlib.AsyncExitStack) -> None:
+    async def _start(
+        self, users: UsersFile, more_series: Callable[[], Iterator[Series]], stack: contextlib.AsyncExitStack
+    ) -> None:
         """Start the coordinator and the slices, and wait until clients can connect. `stack` stops them."""
         config, incarnation = self.config, self._store.last_incarnation()[0] + 1
 
@@ -103,6 +107,7 @@ class SingleProcessBroker:
             supervisor=supervisor,
             failed=lambda error: None if self._failure.done() else self._failure.set_result(error),
             config=config,
+            more=more_series,
         )
         stack.push_async_callback(self._stop)
         run = RunFile(config.name, os.getpid(), *address, self._secret.hex(), [], settings=msgspec.to_builtins(config))
@@ -136,13 +141,18 @@ class SingleProcessBroker:
 
 @contextlib.asynccontextmanager
 async def single_process_broker(
-    config: Config, *, fresh: bool = False, report: Callable[[str], None] = log.warning
+    config: Config,
+    *,
+    fresh: bool = False,
+    report: Callable[[str], None] = log.warning,
+    more_series: Callable[[], Iterator[Series]] = lambda: iter(()),
 ) -> AsyncIterator[SingleProcessBroker]:
     """Start a broker on the running event loop. It resumes from the data directory. Leaving the context stops it.
 
     Args:
         fresh: Discard the state of an earlier cluster.
         report: Receives messages about the users file.
+        more_series: Returns metrics to serve together with the coordinator's.
 
     Raises:
         ConfigError: The configuration needs Ray, or the users file or the ports are invalid.
@@ -153,6 +163,7 @@ async def single_process_broker(
     users.check()
     config = with_devices(config)
     await check_start(config)
+    await asyncio.to_thread(warm)  # the first start compiles the index, which would outlast the start's timeouts
     async with contextlib.AsyncExitStack() as stack:
         lock = CoordinatorLock(config.directory)
         if not await lock.take(TAKE_S):
@@ -168,7 +179,7 @@ async def single_process_broker(
             stack.push_async_callback(asyncio.to_thread, seal_output, config, 0.0)
             stack.enter_context(join_output(config))
         broker = SingleProcessBroker(config, store)
-        await broker._start(users, stack)
+        await broker._start(users, more_series, stack)
         yield broker
 
 

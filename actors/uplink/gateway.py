@@ -37,6 +37,14 @@ def upstream_id(name: str, upstream: BrokerSettings) -> str:
     return name if upstream.user in (None, name) else f"{prefix_of(upstream.user or '')}/{name}"
 
 
+def topic_prefix(given: str) -> str:
+    """Return the setting `prefix` with a final slash, unless it is empty. Raises ConfigError."""
+    prefix = given and given.removesuffix("/") + "/"
+    if prefix and (not is_topic(prefix) or prefix.startswith("$")):
+        raise ConfigError(f"prefix: {prefix!r} cannot begin a topic; it must have no wildcard, and no leading $")
+    return prefix
+
+
 @contextlib.asynccontextmanager
 async def running_gateway(
     *,
@@ -48,7 +56,7 @@ async def running_gateway(
     prefix: str,
     home: Dialer,
     privacy: PrivacyRules | None,
-    scope: str = "true",
+    scope: str | None = "true",
     also: Sequence[str] = (),
     home_prefix: str = "",
 ) -> AsyncIterator[Gateway]:
@@ -56,7 +64,7 @@ async def running_gateway(
 
     Args:
         prefix: The topic levels under which the gateway's topics appear upstream, or "".
-        scope: The filter for the local readings that may be forwarded.
+        scope: The filter for the local readings that may be forwarded, or None if none may.
         also: Filters for publications that go only to subscriptions that name them, such as the results of conditions.
         home_prefix: Text to put before HOME_IDS.
 
@@ -64,9 +72,7 @@ async def running_gateway(
         ConfigError: A setting is invalid.
         StoreError: An outbox cannot be opened.
     """
-    prefix = prefix and prefix.removesuffix("/") + "/"
-    if prefix and (not is_topic(prefix) or prefix.startswith("$")):
-        raise ConfigError(f"prefix: {prefix!r} cannot begin a topic; it must have no wildcard, and no leading $")
+    prefix = topic_prefix(prefix)
     dialer, client_id = Dialer.to(upstream), upstream_id(name, upstream)
     sender = PublishingDestination(client_id, compress=outbox.compress, asks_interest=outbox.send == "wanted")
     receiver = PublishingDestination(home_prefix + HOME_IDS[1], compress=False, asks_interest=False)

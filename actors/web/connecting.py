@@ -8,6 +8,7 @@ import random
 import socket
 import ssl
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -101,24 +102,7 @@ def local_client(
         read_run_file(config)
     if user is None and password is None and has_users(config):
         user, password = config.web.user, read_secret(config)
-
-    def connector_to(address: str | None) -> Connector:
-        if address == config.client_port.advertise:
-            address = None  # the load balancer may be unreachable from here, or have another certificate
-
-        async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
-            host, port = parse_address(address or await _any_address(config))
-            host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
-            if config.client_port.tls is not None:
-                return await _open_tls(config, config.client_port.tls, factory, host, port)
-            if password is not None and not is_loopback(host):
-                raise ConnectionRefusedError(f"the secret of {user} would go to {host} in clear")
-            connected = await _open_socket(config, host, port)
-            transport, _ = await asyncio.get_running_loop().create_connection(factory, sock=connected)
-            return transport
-
-        return connector
-
+    connector_to = partial(local_connector, config, user=None if password is None else user or "")
     return Client(
         [connector_to(None)],
         user=user,
@@ -139,6 +123,29 @@ def internal_client(config: Config, name: str, **options: Any) -> Client:
     if port.tls is None and not is_loopback(port.host) and not has_users(config):
         return local_client(config, client_id=client_id, **options)  # the secret would cross the network in clear
     return local_client(config, user=INTERNAL_USER, password=secret, client_id=client_id, **options)
+
+
+def local_connector(config: Config, address: str | None, user: str | None) -> Connector:
+    """Return a connector to the connection point at `address`, or with None to any.
+
+    Args:
+        user: The user whose secret must not cross a network without TLS, or None if there is no such secret.
+    """
+    if address == config.client_port.advertise:
+        address = None  # the load balancer may be unreachable from here, or have another certificate
+
+    async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
+        host, port = parse_address(address or await _any_address(config))
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+        if config.client_port.tls is not None:
+            return await _open_tls(config, config.client_port.tls, factory, host, port)
+        if user is not None and not is_loopback(host):
+            raise ConnectionRefusedError(f"the secret of {user} would go to {host} in clear")
+        connected = await _open_socket(config, host, port)
+        transport, _ = await asyncio.get_running_loop().create_connection(factory, sock=connected)
+        return transport
+
+    return connector
 
 
 async def _any_address(config: Config) -> str:

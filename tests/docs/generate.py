@@ -19,11 +19,13 @@ import msgspec
 
 from actors.cli import main
 from actors.commands.settings import sections
+from actors.edge.settings import EdgeSettings
 from autoscaler.policy import ScalingPolicy
 from cluster import sdk
 from cluster.config import Settings
 from cluster.messages import COORDINATOR
 from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
+from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.users.directory import Hook
 from cluster.users.document import Certificates, Role, User
 from cluster.users.tokens import Tokens
@@ -127,6 +129,11 @@ def users():
         yield from _keys(path, kind, {})
 
 
+def edge():
+    yield from _keys("", EdgeSettings, {})
+    yield from _keys("privacy", PrivacySettings, {})
+
+
 def policies():
     yield from _keys("", ScalingPolicy, {})
 
@@ -207,6 +214,7 @@ def sdk_api():
 PAGES = {
     "reference/commands.md": commands,
     "reference/configuration.md": configuration,
+    "reference/edge.md": edge,
     "reference/metrics.md": metrics,
     "reference/policies.md": policies,
     "reference/sdk-api.md": sdk_api,
@@ -217,6 +225,7 @@ PAGES = {
 TOPICS = {
     "reference/commands.md": (
         Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|ngsi|config|completion)"),
+        Topic("edge", "Running an edge", "kittiwake edge"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
         Topic("store", "Stored state", "kittiwake store"),
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from actors.cli import main
+from actors.commands.edge import RunsByDefault
 from cluster.config import config_from
 from cluster.errors import RejectedError
 from cluster.testing import LocalCluster
@@ -36,6 +37,8 @@ def test_commands_and_their_options_exist(line):
     words = shlex.split(line, comments=True)
     command = main
     while isinstance(command, click.Group):
+        if isinstance(command, RunsByDefault) and not (words and words[0] in command.commands):
+            words.insert(0, "run")
         command = command.get_command(click.Context(command), words.pop(0))
     assert command is not None
     assert {word for word in words if word.startswith("--")} <= {name for one in command.params for name in one.opts}

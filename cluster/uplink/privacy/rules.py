@@ -16,6 +16,7 @@ from cluster.language.filter import parse
 from cluster.language.normal import ABSENT, NOTHING, AnyAtom, GeoAtom, Kinds, NormalForm
 from cluster.language.tree import EVERYTHING, Not, Tree, attributes_of
 from cluster.messages import Definition
+from cluster.mqtt.publishing import retained_key
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import TopicMeaning
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
@@ -160,8 +161,8 @@ class Privacy:
             own = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
             if (content := checked_content(content, own, attributes, meaning.value)) is None:
                 return Withheld("payload")
-        if reading.key == topic and type(attributes.get(TOPIC)) is str:
-            reading.key = attributes[TOPIC]
+        if type(topic) is str and type(attributes.get(TOPIC)) is str and reading.key == retained_key(topic):
+            reading.key = retained_key(attributes[TOPIC])
         elif reading.key and self._hides_values and not computed:
             reading.key = self._hashed(reading.key)
         if self._hides_publisher or masked(reading.publisher, private) != reading.publisher:

@@ -1,0 +1,134 @@
+"""Lets commands such as `kittiwake edge status` query a running uplink, through a Unix socket in its data directory.
+
+A request is one word on a line, and the reply is one JSON document. Unlike a status file, the socket still works when
+the disk has become full or read-only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from collections.abc import AsyncIterator, Callable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from cluster.errors import KittiwakeError
+from cluster.uplink.reading import Reading
+from cluster.uplink.status import UplinkStatus, status_lines
+from cluster.uplink.store import DiskError
+
+if TYPE_CHECKING:
+    from actors.uplink.running import RunningUplink
+
+SOCKET_FILE = "uplink.sock"
+ANSWER_S = 10.0
+
+
+class NoUplink(KittiwakeError):
+    """No uplink runs in the data directory."""
+
+
+class UplinkReport(msgspec.Struct, frozen=True):
+    """The reply to the request `status`."""
+
+    name: str
+    destination: str
+    up: UplinkStatus
+    down: UplinkStatus | None
+    """The status of the opposite direction, if there is one."""
+    problems: list[str]
+    """The problems of the privacy rules."""
+
+    def is_healthy(self, max_cut_s: float) -> bool:
+        return not self.problems and all(one.is_healthy(max_cut_s) for one in (self.up, self.down) if one is not None)
+
+    def lines(self) -> list[str]:
+        down = [] if self.down is None else ["", f"{self.destination} -> {self.name}", *status_lines(self.down)]
+        return [f"{self.name} -> {self.destination}", *status_lines(self.up), *self.problems, *down]
+
+
+def reading_document(reading: Reading) -> dict[str, Any]:
+    """Describe a reading as JSON. Bytes of a payload that are not UTF-8 are written as backslash escapes."""
+    document: dict[str, Any] = {"attributes": reading.attributes}
+    if reading.content is not None:
+        document |= msgspec.to_builtins(reading.content)
+        document["payload"] = reading.content.payload.decode(errors="backslashreplace")
+    return document | ({"key": reading.key} if reading.key else {})
+
+
+@contextlib.contextmanager
+def _socket_path(directory: Path) -> Iterator[str]:
+    """Yield a short name for the socket, whose real path may exceed the limit of 107 bytes."""
+    folder = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield f"/proc/self/fd/{folder}/{SOCKET_FILE}"
+    finally:
+        os.close(folder)
+
+
+@contextlib.asynccontextmanager
+async def serving_uplink(
+    directory: Path, uplink: RunningUplink, status: Callable[[], UplinkReport]
+) -> AsyncIterator[None]:
+    """Answer the requests `status`, `sent`, `refused` and `retry`. The caller must own the directory."""
+
+    async def result(request: str) -> Any:
+        match request:
+            case "status":
+                return status()
+            case "sent":
+                return [reading_document(one) for one in await uplink.sent()]
+            case "refused":
+                return [reading_document(one) | {"reason": reason} for one, reason in await uplink.refused()]
+            case "retry":
+                return await uplink.retry_refused()
+        raise KittiwakeError(f"the uplink does not know the request {request!r}")
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError, ValueError):
+            async with asyncio.timeout(ANSWER_S):
+                request = (await reader.readline()).decode().strip()
+                try:
+                    reply = {"result": await result(request)}
+                except (KittiwakeError, DiskError) as error:
+                    reply = {"error": str(error)}
+                writer.write(msgspec.json.encode(reply))
+                await writer.drain()
+
+    with _socket_path(directory) as path, socket.socket(socket.AF_UNIX) as listener:
+        Path(path).unlink(missing_ok=True)
+        listener.bind(path)
+        os.chmod(path, 0o600)  # before it listens
+        server = await asyncio.start_unix_server(answer, sock=listener.dup())
+        try:
+            yield
+        finally:
+            server.close()
+            with contextlib.suppress(OSError):
+                os.unlink(path)
+
+
+def ask_uplink(directory: Path, request: str) -> Any:
+    """Send a request to the uplink in a data directory, and return the result. Raises NoUplink or KittiwakeError."""
+    try:
+        with _socket_path(directory) as path, socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(ANSWER_S)
+            connection.connect(path)
+            connection.sendall(f"{request}\n".encode())
+            reply = msgspec.json.decode(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
+    except (FileNotFoundError, ConnectionRefusedError):
+        raise NoUplink(f"no uplink runs with data in {directory}; `kittiwake edge --upstream URL` starts one") from None
+    except (OSError, msgspec.DecodeError) as error:
+        raise KittiwakeError(f"the uplink with data in {directory} does not answer: {error}") from error
+    if "error" in reply:
+        raise KittiwakeError(reply["error"])
+    return reply["result"]
+
+
+def uplink_report(directory: Path) -> UplinkReport:
+    """Return the status of the uplink in a data directory. Raises like `ask_uplink`."""
+    return msgspec.convert(ask_uplink(directory, "status"), UplinkReport)

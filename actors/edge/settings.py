@@ -1,0 +1,55 @@
+"""Reads the keys of a configuration file that belong to its uplink. `privacy_file.py` reads the key `privacy`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cluster.config import EDGE_KEYS, Settings, read_lines, settings_from
+from cluster.config.documents import problem_at
+from cluster.errors import ConfigError, FilterError
+from cluster.language import parse
+from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
+
+FILE_KEYS = ("password_file", "ca", "certificate", "key")
+
+
+class EdgeSettings(Settings, frozen=True):
+    """The keys that an edge's file has in addition to `privacy` and those of a cluster.
+
+    upstream: The cluster to which the edge forwards readings. A URL alone is short for `{url: URL}`. With null, nothing
+    leaves the site.
+    prefix: Text that is put before each topic and key that leaves, such as `houses/7/`, and removed from those that
+    come down.
+    outbox: The limits and the order of the readings that wait to be sent.
+    down: The publications that come from upstream. A list alone is short for `{filters: LIST}`.
+    """
+
+    upstream: BrokerSettings | None = None
+    prefix: str = ""
+    outbox: OutboxSettings = OutboxSettings()
+    down: DownSettings = DownSettings()
+
+
+def load_edge_settings(path: str | None) -> EdgeSettings:
+    """Load and validate the uplink's settings, and resolve their relative paths. Raises ConfigError."""
+    if path is None:
+        return EdgeSettings()
+    lines = read_lines(path)
+    document = {key: value for key, value in (lines.value or {}).items() if key in EDGE_KEYS and key != "privacy"}
+    if isinstance(document.get("upstream"), str):
+        document["upstream"] = {"url": document["upstream"]}
+    if isinstance(down := document.get("down"), str | list):
+        document["down"] = {"filters": [down] if isinstance(down, str) else down}
+    settings = settings_from(document, EdgeSettings, path, lines)
+    for text in settings.down.filters:
+        try:
+            parse(text)
+        except FilterError as error:
+            raise ConfigError(problem_at(path, lines, ("down",), str(error))) from None
+    if settings.upstream is None:
+        return settings
+    folder, files = Path(path).absolute().parent, {key: getattr(settings.upstream, key) for key in FILE_KEYS}
+    resolved = {key: str(folder / Path(file).expanduser()) for key, file in files.items() if file is not None}
+    return replace(settings, upstream=replace(settings.upstream, **resolved))

@@ -1,0 +1,136 @@
+"""Connects a running broker to its upstream, with the owner's privacy rules.
+
+`kittiwake edge` and `kittiwake up` both run it in their own process, so a site that outgrows the edge keeps its file,
+its data directory and its outbox.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from actors.commands.admin_client import admin_of
+from actors.edge.control import UplinkReport, serving_uplink
+from actors.edge.privacy_file import PrivacyFile, site_salt
+from actors.edge.settings import EdgeSettings
+from actors.startup.run_files import read_run_file
+from actors.uplink.connection import Dialer
+from actors.uplink.gateway import OUTBOX_FILE, Gateway, running_gateway, topic_prefix
+from actors.web.connecting import local_connector
+from cluster.config import Config
+from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.errors import ConfigError, KittiwakeError
+from cluster.language.printer import text_of
+from cluster.language.tree import member_of
+from cluster.metrics.series import Series
+from cluster.readings.devices import with_devices
+from cluster.uplink.metrics import uplink_series
+from cluster.uplink.privacy.results import definitions_of, with_private_input_excluded
+from cluster.uplink.privacy.rules import Privacy
+from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
+from cluster.users.names import INTERNAL_USER
+from cluster.users.secrets import internal_secret
+from cluster.wire.results import NAME_ATTRIBUTE
+
+SUBSCRIBE_S = 10.0
+"""How long the start waits for the uplink's local subscriptions."""
+
+
+class Site:
+    """The uplink of a broker on this machine. Without `settings.upstream` it does nothing.
+
+    Args:
+        path: The configuration file, which has the privacy rules.
+
+    Attributes:
+        config: The configuration with which to start the broker. Its released conditions skip private readings.
+
+    Raises:
+        ConfigError: The prefix or the upstream's settings are invalid, or the cluster is detached.
+    """
+
+    def __init__(self, config: Config, settings: EdgeSettings, path: str | None) -> None:
+        self.settings = replace(settings, prefix=topic_prefix(settings.prefix))
+        self.rules = PrivacyFile(None if path is None else Path(path).absolute())
+        self._first_rules = self.rules.settings or PrivacySettings()
+        self._gateway: Gateway | None = None
+        self.config = config
+        if settings.upstream is not None:
+            if config.is_detached:
+                raise ConfigError("upstream: a cluster with store.url and ray.address forwards with `kittiwake link`")
+            Dialer.to(settings.upstream)
+            self.config = with_private_input_excluded(config, self._first_rules)
+
+    def privacy_compiler(self, salt: bytes) -> Callable[[PrivacySettings], Privacy]:
+        payloads = payload_reader(with_devices(self.config))
+        return partial(Privacy, salt=salt, payloads=payloads, conditions=definitions_of(self.config))
+
+    def series(self) -> Iterator[Series]:
+        """Yield the metrics of the uplink, in both directions."""
+        uplinks = {} if self._gateway is None else self._gateway._asdict()
+        return uplink_series({direction: one.status() for direction, one in uplinks.items() if one is not None})
+
+    @contextlib.asynccontextmanager
+    async def running(self, report: Callable[[str], None]) -> AsyncIterator[None]:
+        """Run the uplink of the started broker. The block is entered once the uplink receives the local readings.
+
+        Raises:
+            ConfigError: A filter of `down` is invalid.
+            StoreError: The outbox cannot be opened.
+        """
+        config, settings, upstream = self.config, self.settings, self.settings.upstream
+        if upstream is None:
+            if (config.directory / OUTBOX_FILE).exists():
+                report(
+                    f"there is no upstream: the readings in {config.directory / OUTBOX_FILE} wait until there is one"
+                )
+            yield
+            return
+        run = read_run_file(config)
+        admin = admin_of(run, config=config)
+        # Edges with the default name would take the connection from each other, and the drawn id is unique.
+        name = (await admin.status())["id"] if config.name == Config().name else config.name
+        resolve = partial(local_connector, config, user=None if config.ray.address is None else INTERNAL_USER)
+        secret = internal_secret(bytes.fromhex(run.secret))
+        compile_rules, readings = self.privacy_compiler(site_salt(config.directory)), self._first_rules.readings
+        gateway = running_gateway(
+            name=name,
+            directory=config.directory,
+            upstream=upstream,
+            outbox=settings.outbox,
+            down=settings.down,
+            prefix=settings.prefix,
+            home=Dialer([resolve(None)], resolve, user=INTERNAL_USER, password=secret, name="the local broker"),
+            privacy=self.rules.compiled(compile_rules),
+            scope={ALL: "true", NONE: None}.get(readings, readings),
+            also=[text_of(member_of(NAME_ATTRIBUTE, config.conditions))] if config.conditions else [],
+            home_prefix=f"{INTERNAL_USER}/",
+        )
+        async with contextlib.AsyncExitStack() as stack:
+            up, down = self._gateway = await stack.enter_async_context(gateway)
+
+            def status() -> UplinkReport:
+                return UplinkReport(
+                    name, upstream.url, up.status(), None if down is None else down.status(), self._problems()
+                )
+
+            await stack.enter_async_context(serving_uplink(config.directory, up, status))
+            stack.callback(asyncio.create_task(self.rules.follow(compile_rules, up.set_privacy, report)).cancel)
+            try:
+                await asyncio.wait_for(up.subscribed(), SUBSCRIBE_S)
+            except TimeoutError:
+                raise KittiwakeError(f"the uplink cannot subscribe: {'; '.join(up.status().problems)}") from None
+            for line in (f"forwarding to {upstream.url}; `kittiwake edge status` shows the uplink", *self._problems()):
+                report(line)
+            yield
+
+    def _problems(self) -> list[str]:
+        first, present = self._first_rules.readings, self.rules.settings
+        is_narrow = present is not None and first not in (ALL, present.readings) and present.readings != NONE
+        narrow = f"`readings` has changed, but until a restart the outbox takes only the former readings: {first}"
+        return [*self.rules.problems(), *([narrow] if is_narrow else [])]

@@ -1,0 +1,41 @@
+"""The examples of the pages about the edge and its privacy rules behave as described."""
+
+import json
+import shlex
+
+import pytest
+from click.testing import CliRunner
+
+from actors.cli import main
+from cluster.uplink.privacy.rules import EXPLANATIONS
+from tests.manual import blocks, code, page, table
+
+PRIVACY, HOW_TO = page("reference/privacy.md"), page("how-to/raspberry-pi-gateway.md")
+
+
+def check(folder, text, *words):
+    (folder / "edge.yaml").write_text(text.replace("  ca: ca.pem\n", ""))
+    result = CliRunner().invoke(main, ["edge", "check", str(folder / "edge.yaml"), *words])
+    assert result.exit_code == 0, result.output
+    return json.loads(result.output) if words else None
+
+
+@pytest.mark.parametrize(("measured", "leaves"), table(PRIVACY, "measured", "leaves"))
+def test_the_table_shows_what_leaves(tmp_path, measured, leaves):
+    found = check(tmp_path, blocks(PRIVACY, "yaml")[0], code(measured))
+    if found["leaves"]:
+        assert found["attributes"].pop("edge.time") % 900 == 0
+        assert found["attributes"] == json.loads(code(leaves))
+    else:
+        assert f"nothing: `{found['rule']}`" == leaves
+
+
+def test_the_alarm_example_is_valid_and_every_counter_is_listed(tmp_path):
+    check(tmp_path, blocks(PRIVACY, "yaml")[1])
+    assert {code(rule) for rule, _ in table(PRIVACY, "rule", "the reading stayed because")} == EXPLANATIONS.keys()
+
+
+def test_the_gateway_hides_the_name_and_the_door(tmp_path):
+    (commands,) = (one for one in blocks(HOW_TO, "sh") if "edge check" in one)
+    air, door = (check(tmp_path, *blocks(HOW_TO, "yaml"), *shlex.split(line)[4:]) for line in commands.splitlines())
+    assert (air["attributes"]["topic"], air["removed"], door["rule"]) == ("house-7/kitchen/air", ["name"], "never")
