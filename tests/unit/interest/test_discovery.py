@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import contextlib
 import json
 import re
 
@@ -12,6 +13,7 @@ from click.testing import CliRunner
 
 from actors.cli import main
 from actors.commands import sources as command
+from bench.common.servers import unused_port
 from cluster.client import connect, connect_sync, discovery, selecting
 from cluster.errors import FilterError
 from cluster.testing import LocalCluster
@@ -139,6 +141,25 @@ async def test_the_selection_follows_the_context_and_survives_the_loss_of_its_co
         await there.until_wanted()
         await there.publish(no2=7)
         assert (await anext(around)).attributes["no2"] == 7
+
+
+@conversation
+async def test_the_details_and_the_selection_come_back_after_a_restart_of_the_broker(tmp_path):
+    port = {"port": unused_port()}
+    async with contextlib.AsyncExitStack() as clients:
+        async with edge_broker(tmp_path, client_port=port) as broker:
+            lab, sensors = [await clients.enter_async_context(connect(broker.url)) for _ in range(2)]
+            sources = [await announce(sensors, n, battery=n) for n in range(3)]
+            best = await lab.subscribe("exists no2", sources=1, prefer="battery desc")
+        await sources[2].close()
+        async with edge_broker(tmp_path, client_port=port):
+            await until(lambda: [card.number for card in best.selected] == [1])
+            await selects(best, 1)
+            await sources[1].until_wanted()
+            for source in sources[:2]:
+                await source.publish(no2=1)
+            assert (await anext(best)).attributes["station"] == 1
+            await clients.aclose()
 
 
 @conversation
