@@ -68,6 +68,9 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
 @click.option(
     "--envelope", is_flag=True, help="Print publisher, sequence, time and matching filters around each reading."
 )
+@click.option(
+    "--wake/--no-wake", default=True, show_default=True, help="Whether to wake sleeping sources that can match."
+)
 def sub(
     filters: tuple[str, ...],
     client: ClientOptions,
@@ -75,6 +78,7 @@ def sub(
     initial: Literal["none", "valid"],
     limit: int | None,
     envelope: bool,
+    wake: bool,
     context: Context,
     context_from: IO[bytes] | None,
 ) -> None:
@@ -116,7 +120,11 @@ def sub(
             raise CommandFailure(str(error)) from error
     dropped: dict[str, int] = {}
     try:
-        run(lambda _: _subscribe(filters, client, policy, initial, limit, envelope, dropped, context, context_from))
+        run(
+            lambda _: _subscribe(
+                filters, client, policy, initial, limit, envelope, wake, dropped, context, context_from
+            )
+        )
     except Interrupted:
         pass
     finally:
@@ -143,6 +151,7 @@ async def _subscribe(
     initial: Literal["none", "valid"],
     limit: int | None,
     envelope: bool,
+    wake: bool,
     dropped: dict[str, int],
     context: Context,
     context_from: IO[bytes] | None,
@@ -159,7 +168,7 @@ async def _subscribe(
         try:
             if context:
                 await client.set_context(context)
-            stream = await client.subscribe_many(filters, policy=policy, initial=initial)
+            stream = await client.subscribe_many(filters, policy=policy, initial=initial, wakes=wake)
             places = {number: place for place, number in enumerate(stream.ids)}
             click.echo("subscribed", err=True)
             explaining = (

@@ -100,6 +100,10 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         title.append((f", view {status['epoch']}", ""))
     if "sessions" in status:
         title.append((f", {plural(status['sessions'], 'client')}", ""))
+    counters = [member.get("counters", {}) for member in status.get("members", ())]
+    if sources := sum(one.get("sources", 0) for one in counters):
+        wanted = sum(one.get("sources_wanted", 0) for one in counters)
+        title.append((f", {plural(sources, 'source')} ({wanted:,} wanted)", ""))
     if lost:
         title.append((f", {lost} LOST", "red"))
     clock = view.at.strftime("%H:%M:%S")

@@ -181,7 +181,9 @@ class Feed:
         while True:
             fill = self._filling(query.quantity)
             try:
-                async with await client.subscribe(text, policy="drop_oldest", initial="valid") as subscription:
+                async with await client.subscribe(
+                    text, policy="drop_oldest", initial="valid", wakes=False
+                ) as subscription:
                     await subscription.caught_up()
                     await asyncio.wait([fill], timeout=HISTORY_PATIENCE_S)  # also lets `_read` run
                     self._incomplete.add(query.quantity)

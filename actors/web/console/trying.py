@@ -103,7 +103,7 @@ async def listen(
     # A shared rule would define a condition in the cluster, but the console is read-only.
     text = _canonical(parsed, None if rule is None else msgspec.structs.replace(rule, shared=False))
     async with client:
-        subscription = await client.subscribe(text, policy="drop_oldest")  # never blocks a publisher
+        subscription = await client.subscribe(text, policy="drop_oldest", wakes=False)  # never blocks a publisher
         while count < LIVE_MAX and not subscription.closed:
             await send(_live_frame(count, newest, parsed.attributes))
             with contextlib.suppress(TimeoutError):
