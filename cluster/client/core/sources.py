@@ -17,6 +17,8 @@ from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, LeaseRenewed, RenewLease, Unadvertise
 
 RENEWALS_PER_LEASE = 3
+TIMER_S = 0.001
+"""The shortest delay that `renew` returns, because a timer may fire slightly early."""
 TOO_OLD = "this cluster is too old to report interest, so the source is always wanted"
 
 
@@ -87,7 +89,7 @@ class Sources:
             if times[-1] <= now_s:
                 self._renewing_s = now_s
                 self._output.append(encode_frame(RenewLease()))
-        return min((time_s - now_s for time_s in times if time_s > now_s), default=None)
+        return min((max(time_s - now_s, TIMER_S) for time_s in times if time_s > now_s), default=None)
 
     def _since_s(self, entry: _Entry, leases: float) -> float:
         """Return the time at which this fraction of the source's lease has passed."""

@@ -79,7 +79,7 @@ class KnownSources:
         self._task: Task | None = None
         self._is_task_urgent = self._are_merged_stale = self._wants_all = False
         self._unsent: dict[int, dict[int, bytes]] = {}
-        self._settled_ms = self._used_ms = 0
+        self._behind_ms = self._used_ms = 0
         self.overloads = 0
         """How often all sources were answered as wanted, because the work had fallen behind."""
 
@@ -137,16 +137,16 @@ class KnownSources:
 
     # Scheduling ---------------------------------------------------------------------------------------------------
 
-    def tick(self, *, is_new_second: bool) -> None:
+    def tick(self, elapsed_ms: int, *, is_new_second: bool) -> None:
         now_ms = self._clock.now_ms
         if self.sources:
             self._used_ms = now_ms
         elif now_ms - self._used_ms > UNUSED_MS:
             self.wishes = self._task = None
             self._new_wishes.clear()
-        if self.is_settled or self.wishes is None:
-            self._settled_ms = now_ms
-        elif now_ms - self._settled_ms > BEHIND_MS:
+        # A stall of the whole process does not count in full, because the work may be done in the next round.
+        self._behind_ms += 0 if self.is_settled or self.wishes is None else min(elapsed_ms, BEHIND_MS // 4 + 1)
+        if self._behind_ms > BEHIND_MS:
             self.overloads += 1
             self._wants_all, self._task = True, None
             self._new_wishes.clear()
@@ -170,7 +170,7 @@ class KnownSources:
                 self._task = None
             budget_us -= cost_us or 1
         if self.is_settled:
-            self._settled_ms = self._clock.now_ms
+            self._behind_ms = 0
         for slot, answers in self._unsent.items():
             self._peers.send(slot, SourcesWanted(answers))
         self._unsent = {}

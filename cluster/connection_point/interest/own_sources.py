@@ -42,7 +42,7 @@ ANNOUNCED_AT_ONCE = 100
 
 @dataclass(slots=True, eq=False)
 class OwnSource:
-    """One announcement of a source. Times are on the Tick clock."""
+    """One announcement of a source. Times are on the tracker's clock."""
 
     session: Session
     frame: Advertise

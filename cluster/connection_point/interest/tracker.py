@@ -35,14 +35,16 @@ class InterestTracker:
     def __init__(
         self,
         config: Config,
-        clock: Clock,
+        ticks: Clock,
         membership: Membership,
         table: ClientTable,
         out: Output,
         channel: PeerChannel,
         listing: SourceDirectory,
     ) -> None:
-        self._clock = clock
+        self._ticks = ticks
+        clock = self._clock = Clock(1)
+        """Counts from the first Tick, so that a deadline that was set before it does not pass at once."""
         self._membership = membership
         self._out = out
         self._peers = Peers(membership, channel)
@@ -126,11 +128,13 @@ class InterestTracker:
         self._awake.left(slot)
 
     def tick(self, former_ms: int) -> None:
-        is_new_second = self._clock.now_ms // 1000 != former_ms // 1000
+        elapsed_ms = self._ticks.now_ms - former_ms if former_ms else 0
+        is_new_second = self._clock.now_ms % 1000 + elapsed_ms >= 1000
+        self._clock.now_ms += elapsed_ms
         if is_new_second:
             self._own.apply_roles()
         self._own.tick()
-        self.known.tick(is_new_second=is_new_second)
+        self.known.tick(elapsed_ms, is_new_second=is_new_second)
         self.step(is_tick=True)
         if not self._awake.is_idle:
             self._awake.tick(is_new_second=is_new_second)
