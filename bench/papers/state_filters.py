@@ -7,10 +7,18 @@ sensors, of which 11 are in the four regions that ten subscribers watch, with th
 from __future__ import annotations
 
 import asyncio
+import json
 import math
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
+from actors.edge.broker import single_process_broker
+from actors.edge.settings import load_edge_settings
+from actors.edge.site import Site
+from cluster.client import connect
+from cluster.config import config_from, load_config
 from cluster.testing import LocalCluster
 
 SENSORS = (3, 3, 3, 2, *(2,) * 12)
@@ -48,12 +56,42 @@ async def measure() -> list[dict[str, Any]]:
         "readings in watched regions": (6_600, sum(covered.id in one.subscription_ids for one in results)),
         "filters at the sensors": (27, len({(one["condition"], one["sensor"]) for one in passed})),
         "readings that pass them": (22, len({(one["sensor"], one["time"]) for one in passed})),
+        "messages that an edge sends instead of the readings": (22, await _sent_by_an_edge(readings)),
         "readings that pass the filters of the regions": (8, len({(one["sensor"], one["time"]) for one in delivered})),
         "deliveries": (20, len(delivered)),
     }
     return [
         {"what": what, "thesis": one, "found": other, "equal": one == other} for what, (one, other) in found.items()
     ]
+
+
+async def _sent_by_an_edge(readings: list[dict[str, Any]]) -> int:
+    """Run the sensors' filter, with one threshold, as a condition at an edge. Count what arrives upstream."""
+    with tempfile.TemporaryDirectory() as folder:
+        ports = {"client_port": {"port": 0}, "mqtt": {"port": 0}, "metrics": {"enabled": False}}
+        async with (
+            single_process_broker(config_from({"data_directory": f"{folder}/city", **ports})) as city,
+            connect(city.url) as subscriber,
+            asyncio.timeout(60),
+        ):
+            everything, path = await subscriber.subscribe(), f"{folder}/edge.yaml"
+            conditions = {"warm": f"region <= {max(WATCHED)} then when temp > 10 per sensor"}
+            uplink = {"upstream": city.url, "privacy": {"readings": "none", "results": ["warm"]}}
+            file = {"data_directory": "edge", "conditions": conditions, **uplink, **ports}
+            await asyncio.to_thread(Path(path).write_text, json.dumps(file))
+            site = Site(load_config(path), load_edge_settings(path), path)
+            async with (
+                single_process_broker(site.config) as edge,
+                site.running(lambda _: None),
+                connect(edge.url) as sensors,
+            ):
+                while [one.state for one in await sensors.conditions()] != ["running"]:
+                    await asyncio.sleep(0.01)
+                await sensors.publish_many([*readings, {"sensor": "end", "region": 0, "temp": 99}])
+                count = 0
+                while (await anext(everything)).attributes["sensor"] != "end":
+                    count += 1
+                return count
 
 
 def _readings() -> Iterator[dict[str, Any]]:
