@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import signal
@@ -51,6 +52,7 @@ async def _serve() -> None:
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent also gets Ctrl-C, and then closes stdin
     logging.basicConfig(format="kittiwake: %(message)s")
+    gc.set_threshold(20_000)  # a batch allocates thousands of objects that are freed without the collector
     import uvloop
 
     uvloop.run(_serve())

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import abc
 import asyncio
+import contextlib
 import logging
 import math
 import random
 import time
 from collections import deque
 from collections.abc import Mapping, Sequence
-from itertools import islice
+from itertools import groupby, islice
 from typing import Literal, Self
 
 import msgspec
@@ -35,6 +36,8 @@ LANES = 16
 MAX_DELIVER = 1 << 20
 """The `max_deliver` for a consumer's client, so that restarts during an outage create no dead letters."""
 ERROR_CHARACTERS = 240
+ACKNOWLEDGE_S = 0.02
+"""How long single acknowledgements are collected, because each report costs the broker a disk write."""
 LOG_INTERVAL_S = 60
 IDLE_S = 0.5
 """If no notification arrives for this long, the session's queue counts as empty."""
@@ -139,6 +142,9 @@ class Consumer:
         self._retry_s = retry_s
         self._lanes: dict[int, deque[Notification]] = {}
         """The unacknowledged notifications of each lane that has a running task."""
+        self._written: deque[Notification] = deque()
+        """The notifications that are written and not acknowledged yet."""
+        self._has_written = asyncio.Event()
         self._failing: set[int] = set()
         self._dropped = self._writes = 0
         self._written_time = 0.0
@@ -155,22 +161,34 @@ class Consumer:
         sessions_lost = self._client.sessions_lost
         try:
             async with self._client.notifications() as stream, asyncio.TaskGroup() as tasks:
+                acknowledging = tasks.create_task(self._keep_acknowledging())
                 writers: dict[int, asyncio.Task[None]] = {}
                 while notifications := await stream.take(1 << 16):
                     if self._client.sessions_lost != sessions_lost:
                         raise SessionError("the durable session has ended, and its queued notifications are lost")
-                    for notification in notifications:
-                        lane = hash(self._destination.order_key(notification)) % LANES
-                        if lane not in self._lanes:
+                    for key, run in groupby(notifications, self._destination.order_key):
+                        if (lane := hash(key) % LANES) not in self._lanes:
                             self._lanes[lane] = deque()
                             writers[lane] = tasks.create_task(self._drain(lane))
-                        self._lanes[lane].append(notification)
-                for writer in writers.values():
-                    writer.cancel()
+                        self._lanes[lane].extend(run)
+                for task in (acknowledging, *writers.values()):
+                    task.cancel()
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
             self._lanes.clear()
+            with contextlib.suppress(KittiwakeError):  # the client or its session has ended
+                await self._acknowledge()
+
+    async def _keep_acknowledging(self) -> None:
+        while await self._has_written.wait():
+            await asyncio.sleep(ACKNOWLEDGE_S)
+            await self._acknowledge()
+
+    async def _acknowledge(self) -> None:
+        self._has_written.clear()
+        while self._written:
+            await self._written.popleft().ack()
 
     def refresh(self) -> None:
         """Update the fields of `progress` that are computed on demand: `dropped` and `lag_s`."""
@@ -194,10 +212,13 @@ class Consumer:
             rejected = await self._write(lane, batch)
             for notification in batch:
                 queue.popleft()
-                if notification.position in rejected:
+                if rejected and notification.position in rejected:
                     await notification.reject(rejected[notification.position])
-            # Only a destination with one lane writes batches, so no earlier notification is outstanding.
-            await batch[-1].ack(upto=len(batch) > 1)
+            if self._destination.batch_size > 1:
+                await batch[-1].ack(upto=True)  # there is one lane, so nothing earlier is outstanding
+            else:
+                self._written.append(batch[0])
+                self._has_written.set()
             self._writes += 1
             self._written_time = batch[-1].time
             if rejected:

@@ -55,8 +55,9 @@ SET idle_in_transaction_session_timeout = '60s';
 SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"""
 """A lost process must not hold the lock for long, and an acknowledged row must be on disk."""
 
-Row = tuple[Any, ...]
-Connection = psycopg.AsyncConnection[Row]
+_encode = msgspec.json.Encoder().encode
+
+Connection = psycopg.AsyncConnection[tuple[Any, ...]]
 
 
 class PostgresDestination(Destination):
@@ -130,41 +131,43 @@ class PostgresDestination(Destination):
         if new:
             rejected = {at: reason for at, reason in rejected.items() if at < new[0].position}
             await connection.execute("SET CONSTRAINTS ALL IMMEDIATE")
-            await self._copy_rows(connection, new, [self._row(one) for one in new], rejected)
+            await self._copy_rows(connection, new, rejected)
             # The broker redelivers at most one receive window, which is two batches.
             latest = dict(list(rejected.items())[-2 * self.batch_size :])
             newest = max(newest, *(one.time for one in new))
             await connection.execute(
                 f"UPDATE {positions} SET position = %s, newest = %s, rejected = %s WHERE sink = %s AND session = %s",
-                (new[-1].position, newest, msgspec.json.encode(latest).decode(), *self._key),
+                (new[-1].position, newest, _encode(latest).decode(), *self._key),
             )
         return {one.position: rejected[one.position] for one in batch if one.position in rejected} if rejected else {}
 
-    async def _copy_rows(
-        self, connection: Connection, batch: Sequence[Notification], rows: list[Row], rejected: dict[int, str]
-    ) -> None:
+    async def _copy_rows(self, connection: Connection, batch: Sequence[Notification], rejected: dict[int, str]) -> None:
         """Copy the rows that PostgreSQL accepts, and add the others to `rejected`."""
         try:
             async with connection.transaction(), connection.cursor().copy(self._copy) as copy:
-                for row in rows:
-                    await copy.write_row(row)
+                for notification in batch:
+                    await copy.write_row(self._row(notification))
         except ROW_ERRORS as error:
-            if len(rows) == 1:
+            if len(batch) == 1:
                 rejected[batch[0].position] = _describe(error)
                 return
-            half = len(rows) // 2
-            await self._copy_rows(connection, batch[:half], rows[:half], rejected)
-            await self._copy_rows(connection, batch[half:], rows[half:], rejected)
+            half = len(batch) // 2
+            await self._copy_rows(connection, batch[:half], rejected)
+            await self._copy_rows(connection, batch[half:], rejected)
 
-    def _row(self, notification: Notification) -> Row:
-        rest = dict(values_of(notification))
-        row: list[Any] = [_timestamp(notification.at), notification.publisher, notification.sequence]
+    def _row(self, notification: Notification) -> list[Any]:
+        if notification.number:
+            rest, at = dict(values_of(notification)), notification.at
+        else:
+            rest, at = notification.attributes.copy(), notification.time
+        row: list[Any] = [_timestamp(at), notification.publisher, notification.sequence]
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
         for name, convert in self._named.items():
             value = rest.pop(name, None)
             row.append(value if value is None else convert(value))
-        return (*row, msgspec.json.encode(rest).decode())
+        row.append(_encode(rest).decode())
+        return row
 
     async def close(self) -> None:
         connection, self._connection = self._connection, None
@@ -187,7 +190,7 @@ def _converter(sql_type: str) -> Callable[[Any], Any]:
     if kind.startswith("timestamp"):
         return _as_timestamp
     if kind.startswith("json"):
-        return lambda value: msgspec.json.encode(value).decode()
+        return lambda value: _encode(value).decode()
     if kind.startswith(("int", "bigint", "smallint")):
         return lambda value: int(value) if type(value) is float and value.is_integer() else value
     return lambda value: str(value).lower() if type(value) is bool else value

@@ -14,7 +14,7 @@ from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, P
 from actors.sinks.files import read_setting
 from actors.web.connecting import internal_client, local_client
 from cluster.client import Client, Subscription
-from cluster.client.filters import has_shared_rule
+from cluster.client.filters import has_shared_rule, split_rule
 from cluster.config import Config
 from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.errors import ConfigError, KittiwakeError, RefusedError, SessionError
@@ -143,13 +143,15 @@ class SinkRunner:
     async def _follow_filter(self, client: Client, consumer: Consumer, held: list[Subscription]) -> None:
         """Replace the session's subscriptions by the configured one, and raise the reason if the broker ends that.
 
-        Closing a subscription discards its queue, and one with a `since` clause cannot be updated. So the previous
-        subscription stays open until the consumer has caught up, and then briefly overlaps the new one.
+        Closing a subscription discards its queue. So one that cannot be updated stays open until the consumer has
+        caught up, and then briefly overlaps the new one.
         """
         text, policy = self._text, self._settings.policy
-        current = next((one for one in held if (one.filter, one.policy) == (text, policy)), None)
+        current = next((one for one in held if one.policy == policy and _can_update(one.filter, text)), None)
         previous = [one for one in held if one is not current]
-        self.has_previous_filter = bool(previous)
+        self.has_previous_filter = True
+        if current is not None and current.filter != text:
+            await current.update(text)
         if current is None:
             await consumer.catch_up()
             current = await client.subscribe(text, policy=policy)
@@ -159,6 +161,12 @@ class SinkRunner:
         self.has_previous_filter = False
         await current.take()  # returns no notifications, because the consumer reads them all
         raise RefusedError("the subscription has ended", code="closed")
+
+
+def _can_update(held: str, wanted: str) -> bool:
+    """Return whether two subscriptions have the same `since` clause and the same rule."""
+    has_same_rule = split_rule(held)[1] == split_rule(wanted)[1] and not has_shared_rule(held)
+    return held == wanted or (has_same_rule and split_past(held)[1] == split_past(wanted)[1])
 
 
 def subscription_text(settings: Sink, config: Config) -> str:

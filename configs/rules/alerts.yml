@@ -100,7 +100,25 @@ groups:
           summary: "{{ $value | humanize }} notifications went into the dead-letter file in 15 minutes"
           description: >-
             A client with a durable session repeatedly receives these notifications without acknowledging them, probably
-            because it fails on their content. The dead-letter file is in the data directory.
+            because it fails on their content, or a sink's destination has refused them. `kittiwake dead-letters list`
+            shows them, and `kittiwake dead-letters resend` delivers them again.
+      - alert: KittiwakeSinkDown
+        expr: kittiwake_sink_up == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The sink {{ $labels.sink }} has not been delivering for 5 minutes"
+          description: >-
+            `kittiwake sink list` shows the error. The sink's notifications are queued meanwhile. Without output.path,
+            the oldest are dropped once the queue is full.
+      - alert: KittiwakeSinkDrops
+        expr: increase(kittiwake_sink_notifications_total{outcome="dropped"}[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "The sink {{ $labels.sink }} has lost notifications"
+          description: >-
+            The sink fell further behind than its queue and the stored output reach. Set output.path, or raise
+            durable.queue_messages or the output's retention.
 
   - name: kittiwake-failures
     rules:

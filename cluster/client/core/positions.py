@@ -144,7 +144,7 @@ class Positions:
                 first = next(iter(self._outstanding))
                 if first > position:
                     break
-                self._settle(first)
+                self.queued -= self._remove(first) == "queued"
         else:
             self._settle(position)
         self.changed()

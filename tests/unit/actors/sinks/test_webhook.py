@@ -168,8 +168,8 @@ def test_410_pauses_the_sink_and_keeps_its_queue(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("output", [{}, OUTPUT])
-def test_a_changed_filter_keeps_the_queue(tmp_path, output):
+@pytest.mark.parametrize(("output", "policy"), [({}, "drop_oldest"), (OUTPUT, "drop_oldest"), (OUTPUT, "block")])
+def test_a_changed_subscription_keeps_the_queue(tmp_path, output, policy):
     async def scenario():
         async with (
             Receiver(lambda _: 503) as receiver,
@@ -177,9 +177,9 @@ def test_a_changed_filter_keeps_the_queue(tmp_path, output):
         ):
             async with running(broker, "a"):
                 await publish(broker, numbered(300))
-            async with running(broker, "a", filter="n >= 1000") as sink:
+            async with running(broker, "a", filter="n >= 1000", policy=policy) as sink:
                 await until(lambda: sink.progress.state == "retrying")
-                assert sink.has_previous_filter
+                await until(lambda: sink.has_previous_filter == (policy == "block"))
                 receiver.respond = lambda _: 200
                 await until(lambda: not sink.has_previous_filter)
                 await publish(broker, numbered(998, 1002))
