@@ -23,6 +23,7 @@ from actors.edge.settings import EdgeSettings
 from autoscaler.policy import ScalingPolicy
 from cluster import sdk
 from cluster.config import Settings
+from cluster.config.sinks import Sink
 from cluster.messages import COORDINATOR
 from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
 from cluster.uplink.privacy.settings import PrivacySettings
@@ -50,6 +51,8 @@ def configuration():
             for one in section.settings
         ]
         yield table(("key", "default", "description"), rows)
+    yield "## sinks"
+    yield from _keys("sinks.NAME", Sink, {})
 
 
 def metrics():
@@ -240,6 +243,7 @@ TOPICS = {
         Topic("cluster", "Cluster settings", "Top level|layers|ray|store|lanes.*|flow|timing|transitions|metrics"),
         Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
         Topic("storage", "Storage settings", "durable|valid|output"),
+        Topic("sinks", "Sink settings", "sinks|`sinks"),
         Topic("web", "Web settings", "web|ngsi"),
     ),
     "reference/policies.md": (

@@ -44,7 +44,9 @@ def test_commands_and_their_options_exist(line):
     assert {word for word in words if word.startswith("--")} <= {name for one in command.params for name in one.opts}
 
 
-@pytest.mark.parametrize("name", ["connect-devices", "publish-a-map", "analyse-with-spark"])
+@pytest.mark.parametrize(
+    "name", ["connect-devices", "publish-a-map", "analyse-with-spark", "write-alarms", "../reference/sinks"]
+)
 def test_configurations_are_valid(name):
     examples = blocks(page(f"how-to/{name}.md"), "yaml")
     assert examples

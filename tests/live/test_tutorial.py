@@ -44,13 +44,16 @@ class Terminal:
         return self._out.read_text("utf-8-sig").splitlines()
 
 
-def test_from_a_device_to_an_alarm_to_a_chart(tmp_path):
-    port = free_ports(3)
+def test_from_a_device_to_an_alarm_to_a_chart_to_a_webhook(tmp_path):
+    port = free_ports(4)
     text = page("start/tutorial.md").replace("1883", str(port + 1)).replace("7380", str(port + 2))
+    text = text.replace("8099", str(port + 3))
     ports = f"client_port: {{port: {port}}}\nmqtt: {{port: {port + 1}}}\nweb: {{port: {port + 2}}}\n"
     text = text.replace("name: tutorial\n", f"name: tutorial\n{ports}metrics: {{port: 0}}\n")
-    _install, up, device, subscribe, publish, define, watch, publish_more, download, stop = blocks(text, "sh")
-    reading, alarms = ([json.loads(line) for line in block.splitlines()] for block in blocks(text, "json"))
+    _install, up, device, subscribe, publish, define, watch, publish_more, download, listen, add_sink, stop = blocks(
+        text, "sh"
+    )
+    reading, alarms, (webhook,) = ([json.loads(line) for line in block.splitlines()] for block in blocks(text, "json"))
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         "KITTIWAKE_URL": f"kittiwake://127.0.0.1:{port}",
@@ -85,6 +88,10 @@ def test_from_a_device_to_an_alarm_to_a_chart(tmp_path):
 
         published = [float(word) for word in (publish + publish_more).split() if word.isdigit()]
         wait_for(lambda: charted() == published, lambda: f"the chart has {charted()}")
+
+        receiver = start(listen)
+        start(add_sink).output()
+        assert json.loads(receiver.output()[0]).items() >= webhook.items()
 
         start(stop).output()
         broker.output()
