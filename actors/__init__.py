@@ -4,6 +4,7 @@ Each package imports only those listed above it, except that `commands/` loads `
 and `supervision/` likewise loads `cluster_services.py`.
 
     background.py  lowers the scheduling priority of long computations
+    child_process.py  runs the web and sink processes, and restarts them
     pausable.py    read-side backpressure for asyncio protocols
     mosquitto/     conversion of a Mosquitto configuration
     listener/      client sockets of a connection point: TCP, TLS and WebSocket
@@ -18,6 +19,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     commands/      the subcommands of `kittiwake`
     cluster_services.py  what the coordinator of a cluster with a store runs in place of `kittiwake up`
     web/           the web server for the live map and the console
+    sinks/         the process that delivers to webhooks, Apprise, PostgreSQL and Kafka
     demo/          the self-checking run behind `kittiwake demo`
     cli.py         the `kittiwake` entry point (public)
 

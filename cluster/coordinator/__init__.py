@@ -38,6 +38,7 @@
     conditions         distributes and starts conditions, and expires leases
     users              distributes the user list
     referrals          divides the capacity of partner clusters among the connection points
+    sinks              keeps the sink process's latest report
     requests           dispatches operator requests
 
 Each component receives its dependencies as constructor arguments.

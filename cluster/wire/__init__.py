@@ -6,6 +6,7 @@ compression  the compressed Publish frames of a connection
 origin       where a publication that a link has forwarded was first published
 results      how the result of a defined condition is encoded as attributes
 retention    how an uplink learns that a publication is retained or withdrawn
+dead_letters the JSON lines of a dead-letter file
 mqtt_state   the stored packet identifiers and will of a persistent MQTT session
 proxy_header the header in which a load balancer reports a client's address
 codec        encoding, decoding and framing

@@ -102,6 +102,7 @@ groups:
             A client with a durable session repeatedly receives these notifications without acknowledging them, probably
             because it fails on their content, or a sink's destination has refused them. `kittiwake dead-letters list`
             shows them, and `kittiwake dead-letters resend` delivers them again.
+      # Retries bridge a restart of the destination, which takes less than five minutes.
       - alert: KittiwakeSinkDown
         expr: kittiwake_sink_up == 0
         for: 5m
@@ -111,6 +112,7 @@ groups:
           description: >-
             `kittiwake sink list` shows the error. The sink's notifications are queued meanwhile. Without output.path,
             the oldest are dropped once the queue is full.
+      # A sink is meant to deliver everything, so even one drop deserves attention.
       - alert: KittiwakeSinkDrops
         expr: increase(kittiwake_sink_notifications_total{outcome="dropped"}[15m]) > 0
         labels: {severity: ticket}
