@@ -8,9 +8,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 from aiohttp import web
 
-from actors.http.logins import Caller
 from actors.ngsi.entities import Entities
 from actors.ngsi.subscriptions import Subscriptions
+from actors.web.api.logins import Caller
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.rendering import Form
 from cluster.ngsi.syntax import service_name, service_paths

@@ -13,13 +13,13 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from actors.http.logins import CHALLENGE, USERS_AGE_S, Logins
 from actors.ngsi import entity_routes, subscription_routes
 from actors.ngsi.entities import Entities
 from actors.ngsi.request import Call, Route, json_response
 from actors.ngsi.storage import Connect, Storage, SupersededError, open_storage
 from actors.ngsi.subscriptions import Subscriptions
 from actors.web import guard
+from actors.web.api.logins import CHALLENGE, USERS_AGE_S, Logins
 from actors.web.connecting import internal_client
 from actors.web.listening import listen
 from actors.web.runner import serve_app, tls_context

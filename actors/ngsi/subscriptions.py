@@ -17,10 +17,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from actors.http.logins import Caller
 from actors.ngsi.queue import Queue
 from actors.ngsi.storage import Storage
 from actors.sinks.urls import AllowedUrls
+from actors.web.api.logins import Caller
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.ngsi.changes import Change

@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from actors.http import routes as api
 from actors.listener.open_files import allow_open_files
 from actors.web import city, guard, history
+from actors.web.api import routes as api
 from actors.web.console import routes as console
 from actors.web.runner import serve_app, tls_context
 from actors.web.site import Site

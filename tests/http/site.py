@@ -11,9 +11,9 @@ import aiohttp
 import pytest
 import yaml
 
-from actors.http import logins
 from actors.storage.users_file import write_users
 from actors.web import users
+from actors.web.api import logins
 from actors.web.site import Site
 from cluster import connect
 from cluster.users.secrets import stored_secret

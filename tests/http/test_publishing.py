@@ -6,7 +6,7 @@ import json
 
 import aiomqtt
 
-from actors.http import clients, publishing
+from actors.web.api import clients, publishing
 from tests.http.site import OTHER_SECRET, api_of, login, set_users
 from tests.unit.conversation import conversation
 

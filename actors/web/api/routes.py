@@ -15,13 +15,13 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from actors.http import forms
-from actors.http.clients import PublishingClients
-from actors.http.forms import BODY_BYTES, HttpError, Problem
-from actors.http.logins import CHALLENGE, Caller, Logins
-from actors.http.openapi import EVENT_STREAM, Route, openapi_document
-from actors.http.publishing import Publishing
-from actors.http.receiving import Receiving
+from actors.web.api import forms
+from actors.web.api.clients import PublishingClients
+from actors.web.api.forms import BODY_BYTES, HttpError, Problem
+from actors.web.api.logins import CHALLENGE, Caller, Logins
+from actors.web.api.openapi import EVENT_STREAM, Route, openapi_document
+from actors.web.api.publishing import Publishing
+from actors.web.api.receiving import Receiving
 from actors.web.guard import visitor_address
 from actors.web.site import Site
 from cluster.errors import ConnectionLostError, FilterNotPermittedError, KittiwakeError

@@ -16,8 +16,8 @@ import msgspec
 from aiohttp import web
 
 from actors.commands.key_template import key_of
-from actors.http.clients import PublishingClients
-from actors.http.forms import (
+from actors.web.api.clients import PublishingClients
+from actors.web.api.forms import (
     READINGS_MAX,
     AckParameters,
     ChirpStackParameters,
@@ -27,7 +27,7 @@ from actors.http.forms import (
     Refusal,
     TopicParameters,
 )
-from actors.http.logins import Caller
+from actors.web.api.logins import Caller
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config, MqttPayload

@@ -13,8 +13,8 @@ import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
-from actors.http.forms import HttpError
-from actors.http.logins import Caller
+from actors.web.api.forms import HttpError
+from actors.web.api.logins import Caller
 from cluster.client import Client
 
 IDLE_S = 60.0

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from actors.http.forms import (
+from actors.web.api.forms import (
     EventsParameters,
     HttpError,
     LatestParameters,
@@ -29,7 +29,7 @@ from actors.http.forms import (
     Readings,
     Ticket,
 )
-from actors.http.logins import Caller, Logins
+from actors.web.api.logins import Caller, Logins
 from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import WebSettings

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from actors.http.forms import Parameters, Problem, Reading
+from actors.web.api.forms import Parameters, Problem, Reading
 
 EVENT_STREAM: Final = "text/event-stream"
 
