@@ -54,10 +54,15 @@ class Past(NamedTuple):
     is_partial: bool = False
 
     @property
+    def word(self) -> str:
+        """The word with which the clause starts."""
+        return "warm" if self.is_warm else "since"
+
+    @property
     def text(self) -> str:
         """The clause as it is written in a subscription."""
         before = f" before {self.before}" if self.before else ""
-        return f"{'warm' if self.is_warm else 'since'} {self.since}{before}{' partial' * self.is_partial}"
+        return f"{self.word} {self.since}{before}{' partial' * self.is_partial}"
 
 
 def split_past(text: str) -> tuple[str, Past | None]:
@@ -117,6 +122,11 @@ def time_us(moment: str, now_us: int, name: str = "since") -> int:
     if not 0 <= seconds <= DURATION_S_MAX:
         raise ValueError(f"{name}: a duration is from 0 to 3650d; write a point in time as in 2025-06-01T08:00Z")
     return now_us - round(seconds * 1e6)
+
+
+def age_us(moment: str) -> int:
+    """Return how far back a moment can reach. A fixed time has no limit, because it may be used much later."""
+    return 1 << 62 if moment[4:5] == "-" else -time_us(moment, 0)
 
 
 def moment_at(time_us: int) -> str:

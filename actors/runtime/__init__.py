@@ -11,5 +11,6 @@ transport       the TCP protocol of a lane, with its handshake
 performers      interfaces of the components that execute non-socket instructions
 authenticating  password hashing and directory lookups
 filter_worker   the subprocess that parses expensive filters
+past_worker     the subprocess that reads the matched output for subscriptions with `since`
 node            CPU and memory measurements
 """

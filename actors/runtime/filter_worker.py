@@ -1,8 +1,8 @@
-"""The subprocess that parses expensive filters for a connection point.
+"""A subprocess for a connection point's slow work, such as parsing expensive filters.
 
-It starts with the first such filter and exits when its stdin closes, which includes the parent being killed. A thread
-would hold the GIL, and ProcessPoolExecutor workers outlive a killed parent. Tasks and results are pickled, which is
-safe because only these two processes share the pipes.
+It starts with the first task and exits when its stdin closes, which includes the parent being killed. A thread would
+hold the GIL, and ProcessPoolExecutor workers outlive a killed parent. Tasks and results are pickled, which is safe
+because only these two processes share the pipes.
 """
 
 from __future__ import annotations
@@ -27,18 +27,23 @@ COMMAND = (sys.executable, "-P", "-m", "actors.runtime.filter_worker")
 log = logging.getLogger("kittiwake")
 
 
-class FilterWorker:
-    """Parses expensive filters in a subprocess, one at a time, and passes each result to `emit` from a thread."""
+class Worker:
+    """Runs tasks in a subprocess of low priority, one at a time. `purpose` names the work in the log."""
 
-    def __init__(self, emit: Callable[[FilterParsed], None]) -> None:
-        self._emit = emit
-        self._thread = ThreadPoolExecutor(1, "filters")
+    def __init__(self, purpose: str) -> None:
+        self._purpose = purpose
+        self._thread = ThreadPoolExecutor(1, "worker")
         self._process: subprocess.Popen[bytes] | None = None
+        self._is_closed = False
 
-    def parse(self, user: str, task: Any) -> None:
-        self._thread.submit(lambda: self._emit(FilterParsed(user, self._result(task))))
+    def submit(self, task: Any, done: Callable[[Any], None]) -> None:
+        """Call `done` from a thread with the result of `task.run()`, or with None if the subprocess has failed."""
+        self._thread.submit(lambda: done(self._result(task)))
 
     def close(self) -> None:
+        self._is_closed = True
+        if (process := self._process) is not None:
+            process.kill()  # its task may be waiting for object storage
         self._thread.shutdown(cancel_futures=True)
         self._end_process()
 
@@ -54,7 +59,8 @@ class FilterWorker:
             self._process.stdin.flush()
             return pickle.load(self._process.stdout)
         except Exception as error:  # the client must get a reply whatever the error
-            log.error("the filter parsing process failed, and will be restarted for the next filter: %r", error)
+            if not self._is_closed:
+                log.error("the process for %s failed, and will be restarted: %r", self._purpose, error)
             self._end_process()
             return None
 
@@ -63,6 +69,17 @@ class FilterWorker:
         if process is not None:
             with contextlib.suppress(OSError), process:
                 process.kill()
+
+
+class FilterWorker(Worker):
+    """Parses expensive filters, and passes each result to `emit` from a thread."""
+
+    def __init__(self, emit: Callable[[FilterParsed], None]) -> None:
+        super().__init__("parsing filters")
+        self._emit = emit
+
+    def parse(self, user: str, task: Any) -> None:
+        self.submit(task, lambda result: self._emit(FilterParsed(user, result)))
 
 
 def serve() -> None:

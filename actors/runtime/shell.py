@@ -42,6 +42,7 @@ from cluster.messages import (
     Broadcast,
     CloseClient,
     Connect,
+    CutOutput,
     Disconnect,
     Drain,
     Drained,
@@ -59,6 +60,7 @@ from cluster.messages import (
     PauseClient,
     Persist,
     ReadOutput,
+    ReadPast,
     RestAccepting,
     ResumeClient,
     SealOutput,
@@ -159,6 +161,7 @@ class Shell:
         self.companions: list[Closing] = []
         """Resources to close last when the shell stops."""
         self.output: OutputSink | None = None
+        self.read_past: Callable[[ReadPast], None] | None = None
         self.login_checker: LoginChecker | None = None
         self.directory: Path | None = None
         """The coordinator's data directory, used to distinguish a full disk from other write errors."""
@@ -404,9 +407,12 @@ class Shell:
                 self.login_checker.check(connection, check)
             case ParseFilter(user, task):
                 self._filter_worker.parse(user, task)
+            case ReadPast():
+                assert self.read_past is not None, "only connection points read the output"
+                self.read_past(instruction)
             case Log(text):
                 log.warning("%s: %s", self._own.peer, text)
-            case AppendOutput() | NameOutputClients() | ReadOutput() | SealOutput() | AdoptOutput():
+            case AppendOutput() | NameOutputClients() | ReadOutput() | SealOutput() | AdoptOutput() | CutOutput():
                 assert self.output is not None, "only exit points write an output"
                 self.output.perform(instruction)
             case Persist():

@@ -23,6 +23,7 @@ from actors.runtime.authenticating import Authenticator
 from actors.runtime.confirming import fence_in
 from actors.runtime.following import CoordinatorFollower
 from actors.runtime.lane_sockets import certificate_gauges
+from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
@@ -137,7 +138,7 @@ async def start_coordinator(
         await shell.stop()
         raise
     shell.handler = clocked
-    shell.perform(machine.start(token_hex(4)))
+    shell.perform(machine.start(token_hex(4), time.time_ns() // 1000))
     return shell, address
 
 
@@ -240,6 +241,9 @@ async def start_role(
             metrics_address = exporter.address
         if serves_clients:
             shell.login_checker = Authenticator(shell.post)
+            past_worker = PastWorker(config, shell.post)
+            shell.read_past = past_worker.read
+            shell.companions.append(past_worker)
         restored = await _open_files(shell, peer, incarnation, config, secret)
     except BaseException:  # including cancellation while it waits for the store
         await shell.stop()

@@ -3,7 +3,7 @@
     sync   on request, one sync covers all appends so far and is followed by a Stored event (group commit);
            also reads the publishers' watermarks during a recovery
     seal   several times a second, rotates the write-ahead file if due, seals, compacts, applies retention and
-           adopts the output of removed slots
+           adopts the output of removed slots; a cut makes it rotate at once
 
 On a full disk, an append fails with a NotStored event, and sealing retries later. Any other disk error terminates the
 process, and the next incarnation recovers from the files.
@@ -19,8 +19,9 @@ import logging
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 import pyarrow as pa
@@ -34,10 +35,12 @@ from cluster.config import Config
 from cluster.messages import (
     AdoptOutput,
     AppendOutput,
+    CutOutput,
     Event,
     Instruction,
     NameOutputClients,
     NotStored,
+    OutputCut,
     OutputMarks,
     OutputSealed,
     OutputState,
@@ -45,8 +48,9 @@ from cluster.messages import (
     SealOutput,
     Stored,
 )
+from cluster.output.adopting import left_behind
 from cluster.output.errors import OutputError
-from cluster.output.manifest import STORE_MARKER, Claim
+from cluster.output.manifest import STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
 from cluster.output.slot_writer import is_disk_full
@@ -62,6 +66,8 @@ FULL_S = 1.0
 """Delay before retrying to convert a write-ahead file to Parquet (sealing), after an error that may pass."""
 WAITING_FILE_BYTES = 1 << 20
 """While object storage is unavailable, smaller write-ahead files are not rotated by age, to limit their number."""
+CUTS_MAX = 4096
+"""Maximum pending cuts. An exit point awaits at most one per connection point, so older ones are obsolete."""
 MARKS_POLL_S = 0.01
 """The interval at which a recovering exit point checks whether the others have committed their rows to the store."""
 
@@ -173,6 +179,8 @@ class OutputWriter:
         self._is_unreachable = False  # object storage
         self._marks_request: ReadOutput | None = None
         self._adopt: tuple[int, ...] | None = None
+        self._cuts: deque[CutOutput] = deque(maxlen=CUTS_MAX)
+        self._dropped_us = 0
         self._threads = [
             threading.Thread(target=self._guarded, args=(work,), name=name, daemon=True)
             for name, work in (("output sync", self._sync_loop), ("output seal", self._seal_loop))
@@ -205,6 +213,9 @@ class OutputWriter:
                 if self._is_adopted:
                     self._confirm_sealed()
                 self._wake_seal.set()
+            case CutOutput():
+                self._cuts.append(instruction)
+                self._wake_seal.set()
             case AdoptOutput(slots):
                 self._adopt = slots
                 self._wake_seal.set()
@@ -224,6 +235,7 @@ class OutputWriter:
                 raise
             self._errors += 1
             self._full = True
+            self._dropped_us = time.time_ns() // 1000
             reason = f"overloaded: not in the matched output, {error.strerror or error}"
             for one in batch:
                 self._emit(NotStored(one.number, one.matched.rows, reason))
@@ -305,11 +317,11 @@ class OutputWriter:
                 return
 
     def _seal_step(self, asked: bool, stopping: bool) -> None:
-        now_s = time.monotonic()
+        now_s, cuts = time.monotonic(), list(self._cuts)
         size = self._writer.open_bytes
         old = now_s - self._rotated_s >= self._config.segment_age_s
         old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
-        due = asked or stopping or old or size >= self._config.segment_bytes
+        due = asked or stopping or old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
         full = self._rotate() if due else None
         if due and full is None:
             self._rotated_s = now_s
@@ -320,6 +332,11 @@ class OutputWriter:
         if full is not None:
             raise full
         self._full = self._full and not sealed
+        self._writer.log.record_drop(self._dropped_us)
+        for cut in cuts if due else ():
+            self._emit(OutputCut(cut.token, self._ends(cut.slots)))
+            with suppress(ValueError):
+                self._cuts.remove(cut)
         if asked:
             self._confirm_sealed()
         if not stopping:
@@ -328,6 +345,19 @@ class OutputWriter:
                 self._tidy()
             if not self._is_leaving:
                 self._adopt_left()
+
+    def _ends(self, active: tuple[int, ...]) -> dict[int, int] | None:
+        """Return where this log ends and, if `active` is given, where the logs of all other slots end.
+
+        Returns None if one of those logs still has write-ahead files.
+        """
+        disk, write_ahead = self._storage.disk, self._storage.write_ahead
+        removed = [slot for slot in slots_in(write_ahead) if slot not in active] if active else []
+        if any(left_behind(write_ahead, slot) for slot in removed):
+            self._adopt = active
+            return None
+        ends = {slot: read_newest(disk, slot).next for slot in (slots_in(disk) if active else ()) if slot not in active}
+        return ends | {self._writer.slot: self._writer.log.manifest.next}
 
     def _confirm_sealed(self) -> None:
         if self._seal_asked:

@@ -19,9 +19,10 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
 from cluster.client.definer import retire_device
-from cluster.client.filters import THEN, filter_text, has_names, has_rule, lifetime_s, split_rule
+from cluster.client.filters import THEN, filter_text, has_names, has_past, has_rule, lifetime_s, split_rule
 from cluster.duration import Duration, seconds_of
 from cluster.errors import KittiwakeError, RefusedError
+from cluster.past import split_past, with_past
 from cluster.wire.frames import LEASE_MS_MAX, AwaitSources
 
 if TYPE_CHECKING:
@@ -241,6 +242,8 @@ class _Subscribed(Stream):
         self._gone: asyncio.Future[None] | None = None
         """Resolved when the broker has closed all the subscriptions; None before `close`."""
         self._lifetime_handle: asyncio.TimerHandle | None = None
+        self._has_expired = False
+        """Whether a subscription with `since` has ended regularly, as it does at `before`."""
 
     @property
     def policy(self) -> Policy:
@@ -277,6 +280,7 @@ class _Subscribed(Stream):
 
     def _lose(self, error: KittiwakeError) -> None:
         """End the stream with this error after its queued notifications, and close its remaining subscriptions."""
+        self._has_expired = error.code == "expired" and has_past(self._filters[0])
         self._finish("closed" if error.code == "expired" else error)
         self._delivery.detach(self._inbox)
         requests = self._channel.protocol.requests
@@ -350,10 +354,11 @@ class Subscription(_Subscribed):
             RefusedError: The subscription is closed, or the broker refused the update.
             ConnectionLostError: The client has ended.
         """
-        text = filter_text(filter)
+        text, past = split_past(filter_text(filter))
         rule = split_rule(self.filter)[1]
         if rule and not split_rule(text)[1]:
             text = f"{text} {THEN} {rule}"
+        text = with_past(text, past or split_past(self.filter)[1])
         self._channel.check_open()
         requests = self._channel.protocol.requests
         if self._end is not None or not requests.closable(self.id):
@@ -370,7 +375,7 @@ class Subscription(_Subscribed):
         await self._channel.call(requests.update(self.id, text, settled))
 
     async def caught_up(self) -> list[Notification]:
-        """Wait for all retained publications that `initial="valid"` delivers, and return those not yet read.
+        """Wait for all publications that `initial="valid"` or `since` delivers first, and return those not yet read.
 
         The stream then continues with live notifications. Cancelling the call leaves all notifications in the stream.
 
@@ -388,7 +393,7 @@ class Subscription(_Subscribed):
                 while self._queue and (self._queue[0].initial or self._delivery.awaits_valid(self.id)):
                     notification = await anext(self)
                     (valid if notification.initial and not live else live).append(notification)
-                if self._end is None and not self._delivery.awaits_valid(self.id):
+                if not self._delivery.awaits_valid(self.id) and (self._end is None or self._has_expired):
                     complete, valid = valid, []
                     return complete
                 await self._arrival()

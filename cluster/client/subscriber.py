@@ -15,11 +15,12 @@ from cluster.client.core.attributes import Value
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.requests import Request
 from cluster.client.discovery import Sources, form_in_context
-from cluster.client.filters import filter_text, has_names, has_rule, has_shared_rule, without_start
+from cluster.client.filters import filter_text, has_names, has_past, has_rule, has_shared_rule, without_start
 from cluster.client.notices import Notices
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
-from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
+from cluster.errors import ConnectionLostError, FilterError, KittiwakeError, RefusedError
+from cluster.past import split_past
 from cluster.wire.frames import PASSIVE, Welcome
 
 if TYPE_CHECKING:
@@ -87,6 +88,15 @@ class SubscribingClient:
         In a durable session, the rule's state survives disconnects and crashes. In other sessions, a lost connection
         resets the rule's state, and a notification whose `what` is "restarted" follows.
 
+        These keywords read the publications that the cluster has stored (docs/reference/replay.md):
+
+            since=    first deliver everything from this time on: "24h", a datetime, or "now"
+            warm=     run the rule on everything from this time on, and deliver only the state that it reaches
+            before=   end the stream at this time, instead of continuing with live publications
+            partial=  with True, accept a past that is not stored completely
+
+        Such a subscription never slows down a publisher and never drops a notification, whatever its policy.
+
         With `sources=3`, only three announced sources stay awake for this subscription, and only their readings are
         delivered (docs/reference/discovery.md). These keywords refine the selection:
 
@@ -120,6 +130,8 @@ class SubscribingClient:
         if "sources" in rule:
             from cluster.client.selecting import SelectingSubscription  # loads the parser
 
+            if rule.get("since") or rule.get("warm") or (isinstance(filter, str) and has_past(filter)):
+                raise FilterError("'sources' selects among live sources, so it cannot be combined with 'since'")
             selecting = SelectingSubscription(self._channel, self._streams, policy, filter, rule)
             await self._open(selecting, [await selecting.first_text()], policy, initial, wakes)
             selecting.start()
@@ -235,6 +247,8 @@ class SubscribingClient:
             KittiwakeError: As in `subscribe`, for the first refused filter. The message includes its index.
         """
         texts = [filter_text(filter) for filter in filters]
+        if len(texts) > 1 and any(past is not None and past.before for _, past in map(split_past, texts)):
+            raise FilterError("a group ends with its first subscription, so 'before' needs a stream of its own")
         group = SubscriptionGroup(self._channel, self._streams, policy)
         await self._open(group, texts, policy, initial, wakes)
         return group
@@ -333,7 +347,9 @@ class SubscribingClient:
     # Callbacks of the connection
 
     def _opened(self, welcome: Welcome) -> None:
-        self._notices.opened(welcome.resumed, has_streams=bool(self._streams))
+        inboxes, cursor_of = self._streams, self._protocol.delivery.cursor_of
+        misses = any(not inbox.numbers or not all(map(cursor_of, inbox.numbers)) for inbox in inboxes)
+        self._notices.opened(welcome.resumed, has_streams=misses)
         if self._protocol.left_behind:
             self._schedule_held_check()
 

@@ -35,6 +35,7 @@ from cluster.language.tree import (
     member_of,
 )
 from cluster.messages import Definition
+from cluster.past import split_past
 from cluster.wire.frames import Define
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
@@ -64,7 +65,11 @@ def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimit
     """Parse and validate a named rule (condition) from `<filter> then <rule>`. Raises FilterError or RefusedError."""
     sources = tuple(sorted(set(of)))
     check_request(Define(0, "define", name, text, list(sources)))
-    definition = Definition(name, *_canonical(text, limits, keeps_lifetime=True), sources)
+    _, past = split_past(text)
+    if past is not None and past.before:
+        raise FilterError("a condition cannot have 'before': give it a 'lifetime', or use a subscription")
+    filter, rule = _canonical(text, limits, keeps_lifetime=True)
+    definition = Definition(name, filter, rule, sources, past="" if past is None else past.text)
     check_subscription(definition, limits)
     return definition
 
@@ -179,7 +184,7 @@ def subscription_text(definition: Definition) -> str:
     The filter is restricted to what the rule is permitted to receive. If the rule consumes other rules' results, the
     filter is also restricted to those results.
     """
-    return f"{text_of(_narrowed(definition))} then {definition.rule}"
+    return f"{text_of(_narrowed(definition))} then {definition.rule} {definition.past}".rstrip()
 
 
 def check_subscription(definition: Definition, limits: FilterLimits) -> None:

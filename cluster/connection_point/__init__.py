@@ -19,6 +19,7 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     delivery/          notifications, from the exit points through the queues to the clients
     durable/           sessions that survive disconnections and crashes
     valid/             valid (retained) publications, and their delivery to new subscriptions
+    past/              subscriptions with `since`, which read the matched output before they go live
     rules/             the state of subscriptions with rules, and named conditions
     interest/          announced sources, and whether any subscription wants them
     migration/         moves clients and their state to other connection points when this one leaves

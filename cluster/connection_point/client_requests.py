@@ -124,7 +124,7 @@ class ClientRequests:
         if unsettled and queue.unsettled < unsettled:
             session.stalled_ms = None
         is_busy = queue.queued or session.subscriptions.serving or session.holds or session.folds
-        if is_busy or session.durable is not None:
+        if is_busy or session.durable is not None or session.subscriptions.replays:
             self._table.touched[session.key & SESSION_MASK] = session
 
     def _request(self, connection: Connection, session: Session, frame: frames.ClientFrame) -> None:

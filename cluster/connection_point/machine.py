@@ -48,6 +48,7 @@ from cluster.messages import (
     JournalRestored,
     LaneDown,
     LaneUp,
+    PastRead,
     Received,
     Send,
     Settled,
@@ -137,7 +138,7 @@ class ConnectionPoint:
         parts = self.parts
         match event:
             case Drained():  # the first four are hot, and patterns with arguments are slow
-                self._end_round()
+                self._end_round(is_rested=event.rested)
             case Received():
                 self._peer_messages.take(event.peer, event.message)
             case ClientBytes():
@@ -154,6 +155,8 @@ class ConnectionPoint:
                 parts.connections.handshake_failed(address, reason)
             case Authenticated():
                 self._peer_messages.go_on_reading(parts.login.authenticated(event))
+            case PastRead():
+                parts.replays.was_read(event)
             case FilterParsed():
                 parts.filter_parsing.parsed(event)
                 self._turns.unpark()
@@ -179,6 +182,7 @@ class ConnectionPoint:
             case JournalRestored(memory, now_us):
                 self._clock.time_us = now_us
                 parts.durable_sessions.restore(memory)
+                parts.replays.restore(memory)
                 parts.fold_resumption.restore(memory)
                 parts.session_sender.restore()
                 parts.session_receiver.restore()
@@ -216,7 +220,7 @@ class ConnectionPoint:
                 clock.time_us = now_us
                 endpoint.received(data)
 
-    def _end_round(self) -> None:
+    def _end_round(self, *, is_rested: bool = True) -> None:
         parts = self.parts
         if parts.changes.replay is not None:
             parts.changes.send_again()
@@ -230,6 +234,7 @@ class ConnectionPoint:
         parts.forwarder.end_round()
         parts.session_receiver.step()
         parts.initial_delivery.find()
+        parts.replays.step(is_rested=is_rested)
         parts.notification_writer.flush()
         parts.contexts.step()
         if parts.interest.is_busy:
@@ -285,6 +290,7 @@ class ConnectionPoint:
         self._turns.unpark()
         parts.filter_checker.tick()
         parts.subscription_intake.end_expired()
+        parts.replays.tick()
         parts.folds.tick()
         parts.fold_moves.tick()
         parts.condition_requests.tick()
@@ -321,6 +327,7 @@ class ConnectionPoint:
             parts.initial_delivery.forget(session, number)
             parts.changes.close_all(session)
             session.subscriptions.held.charge_to(None)
+            parts.replays.forget(session)
             parts.folds.forget(session)
         parts.takeovers.report_closed(session)
         parts.client_departure.see_emptied()
@@ -349,5 +356,6 @@ class ConnectionPoint:
             **parts.payloads.losses.gauges(),
             **parts.validity.gauges(),
             **parts.folds.gauges(),
+            **parts.replays.gauges(),
             **parts.interest.gauges(),
         }

@@ -30,6 +30,7 @@ from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
@@ -99,6 +100,7 @@ class Parts:
         resident_sessions = self.resident_sessions = ResidentSessions(config)
         journal = self.journal = resident_sessions.journal
         folds = self.folds = Folds(clock, membership, table, out, counters, config, journal, channel)
+        replays = self.replays = Replays(config, clock, membership, table, out, counters, journal, folds)
         resumption = self.fold_resumption = FoldResumption(table, folds)
 
         # The path from clients to access points.
@@ -151,6 +153,7 @@ class Parts:
             departure,
             validity,
             folds,
+            replays,
         )
         receive_permissions = self.receive_permissions = ReceivePermissions(
             clock, membership, table, out, gate, FilterQuotas(), config, changes, durable_sessions, folds
@@ -182,6 +185,7 @@ class Parts:
             departure,
             validity,
             resumption,
+            replays,
         )
         authentication = self.authentication = Authentication(clock, table, out, counters, gate, connections)
         self.takeovers = Takeovers(clock, membership, table, out, self.detached_publishers)
@@ -244,6 +248,7 @@ class Parts:
             folds,
             contexts,
             parsing,
+            replays,
         )
         self.condition_requests = ConditionRequests(
             clock, membership, table, out, config, self.filter_work, self.filter_parsing, receive_permissions
@@ -275,6 +280,7 @@ class Parts:
             journal,
             run_tokens,
             folds,
+            replays,
             self.notification_writer,
             config.folding.keys,
         )

@@ -31,6 +31,7 @@ from cluster.messages import (
     ClientBegan,
     Commit,
     ConditionAnswer,
+    CutDone,
     Definitions,
     Deliver,
     Drain,
@@ -126,6 +127,8 @@ class PeerMessages:
             case Changed(numbers, since):
                 if since >= view_changes.recovered:
                     parts.subscription_intake.changed(numbers)
+            case CutDone():
+                parts.replays.cut_done(peer.slot, message)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
             case Relay():
@@ -172,7 +175,7 @@ class PeerMessages:
                 parts.availability.update()
                 self._forwarded.leave(addresses)
             case Serve():
-                self._membership.cluster = message.cluster
+                self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 parts.client_departure.stay()
                 parts.login.stops = False
                 parts.durable_sessions.register()

@@ -13,6 +13,7 @@ from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Outbox, Position
 from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications
 from cluster.connection_point.rules.session_rules import SessionRules
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
@@ -128,6 +129,8 @@ class PendingChange:
     """The journal batch that contains the change, for a durable session."""
     asked_us: int = 0
     warning: str = ""
+    refusal: frames.Refused | None = None
+    """The reply to send instead of Done, if the change closes a subscription that could not be served."""
 
 
 @dataclass(slots=True)
@@ -213,6 +216,8 @@ class ClientSubscriptions:
 
     An entry stays for as long as one of those publications may arrive again as a live match.
     """
+    replays: dict[int, Replay] = field(default_factory=dict)
+    """The subscriptions with `since` or `warm`, including those that are closing."""
     unanswered: int = 0
     """The number of a durable session's subscription changes that the matchers have not confirmed."""
 
@@ -266,6 +271,7 @@ class Session:
     rules: SessionRules = field(default_factory=SessionRules)
     knows_folds: bool = False
     knows_shared_rules: bool = False
+    knows_past: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
     """The arguments of a login reply that has not been sent yet.
 

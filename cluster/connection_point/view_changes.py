@@ -102,6 +102,7 @@ class ViewChanges:
         parts.client_departure.void()
         parts.publication_intake.start_recovery()
         parts.run_tokens.reset()
+        parts.replays.recover()
         parts.validity.silence()
         self._view_changed()
         self._rebind(view)

@@ -125,6 +125,7 @@ class Coordinator:
         awaits_users: bool = False,
     ) -> None:
         shared = self._shared = SharedState(config, stored or StoredState())
+        self._stores_all_in = config.output.path if config.output.all else None
         if awaits_users:
             shared.stored.users = None
         placement = self._placement = Placement(shared, config)
@@ -196,15 +197,18 @@ class Coordinator:
             sizes = sizes | {"matchers": stored.repair[0], COPIES: stored.repair[1]}
         return slices_in(sizes)
 
-    def start(self, nonce: str = "") -> list[Instruction]:
+    def start(self, nonce: str = "", now_us: int = 0) -> list[Instruction]:
         """Return the initial instructions, which start any broker processes that are not already running.
 
         Args:
             nonce: Random digits for the cluster's id, unless it has one. The name alone would not do, because two
                 clusters can have the same name, and a cluster can be renamed.
+            now_us: The wall-clock time, which is recorded if the cluster starts to store every publication.
         """
         if nonce and not self._shared.stored.cluster:
             self._shared.stored.cluster = f"{self._name}-{nonce}"
+            self._shared.persist()
+        if self._shared.stored.note_output(self._stores_all_in, now_us):
             self._shared.persist()
         self._conditions.start()
         self._arrivals.start(cold=self._cold)

@@ -98,12 +98,13 @@ class Roster:
         if self._shared.stored.users is None:
             return  # `UserDistribution` calls this again when the list arrives
         send_witnesses(self._shared)
+        serve = Serve(epoch, self._shared.stored.cluster, self._shared.stored.stored_since)
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].accepts_clients = True
             self.send_definitions(peer)
             self.send_users(peer)
-            self._shared.out.append(Send(peer, Serve(epoch, self._shared.stored.cluster)))
+            self._shared.out.append(Send(peer, serve))
 
     def send_users(self, peer: Peer) -> None:
         """Send the user list to a connection point, unless this version was already sent."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.coordinator.target import Slots, Target
-from cluster.messages import MATCHER, Definition, Install, Member, Users
+from cluster.messages import MATCHER, Definition, Install, Member, StoredSince, Users
 from cluster.view.assignment import Grid
 
 
@@ -60,6 +60,15 @@ class StoredState(msgspec.Struct, array_like=True):
     """The layer sizes that a drain must end with, keyed like the arguments of `scale`; empty while no slices move."""
     cluster: str = ""
     """The cluster's id, which identifies it to linked clusters."""
+    stored_since: StoredSince | None = None
+    """Since when the cluster has run with `output.all`, or None if it does not."""
+
+    def note_output(self, path: str | None, now_us: int) -> bool:
+        """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""
+        former = self.stored_since
+        if path != (None if former is None else former.path):
+            self.stored_since = None if path is None else StoredSince(now_us, not self.epoch, path)
+        return self.stored_since != former
 
     @property
     def target(self) -> Target:

@@ -29,6 +29,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from cluster.config import Config
+from cluster.exit_point.cuts import Cuts, Progress
 from cluster.exit_point.deliveries import deliver_messages, deliveries, joined
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
 from cluster.exit_point.matched import matched_places
@@ -45,6 +46,8 @@ from cluster.messages import (
     Again,
     Begin,
     Commit,
+    Cut,
+    CutBarrier,
     Deliver,
     Delivered,
     Drained,
@@ -58,6 +61,7 @@ from cluster.messages import (
     NameClients,
     NameOutputClients,
     NotStored,
+    OutputCut,
     OutputMarks,
     OutputSealed,
     OutputState,
@@ -133,6 +137,7 @@ class ExitPoint:
         self._written = Written(has_store=config.store.url is not None) if config.output.path is not None else None
         self._rounds = OpenRounds(self._settlement, self._track_reading)
         self._rebuilding: int | None = None  # the recovery's epoch, while the output is being scanned
+        self._cuts = Cuts(slot, self._progress)
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
             ("released", "matched", "unmatched", "rejected", "duplicates", "notifications"), 0
@@ -157,6 +162,8 @@ class ExitPoint:
                 self._send_acknowledgements()
         elif isinstance(event, Stored | NotStored | OutputMarks | OutputSealed | OutputState):
             self._about_output(event)
+        elif isinstance(event, OutputCut):
+            self._out += self._cuts.committed(event)
         elif isinstance(event, WritesWait):
             self.counters.update(event.gauges())
         out, self._out = self._out, []
@@ -176,6 +183,11 @@ class ExitPoint:
             case NameClients(names, ended):
                 if self._written is not None:
                     self._out.append(NameOutputClients(names, ended))
+            case Cut():
+                if self._view is not None and self._next is None and self._written is not None:
+                    self._out += self._cuts.begin(peer.slot, message, self._view)
+            case CutBarrier():
+                self._out += self._cuts.returned(peer.slot, message)
             case Rebuild(epoch):
                 self._rebuild(epoch)
             case Prepare():
@@ -239,6 +251,14 @@ class ExitPoint:
         self._advance(key)
         if stream.end is not None:
             self._go_on()
+        if self._cuts.pending:
+            self._out += self._cuts.step()
+
+    def _progress(self) -> Progress:
+        return {
+            key: (stream.next, max((first + one.count for first, one in stream.shares.items()), default=stream.next))
+            for key, stream in self._streams.items()
+        }
 
     def _advance(self, key: tuple[int, int]) -> None:
         """Deliver one access point's fully matched batches in order, unless they must wait for a view change."""
@@ -475,6 +495,7 @@ class ExitPoint:
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
         self._next = view
+        self._cuts.pending.clear()
         self._rounds.split_all()
         self._handover = Handover(self._slot, self._view, view, self._publishers)
         self._epoch_done_sent = False
@@ -541,6 +562,7 @@ class ExitPoint:
         self._since = view.epoch
         self._next = self._handover = None
         self._epoch_done_sent = False
+        self._cuts.pending.clear()
         self._streams.clear()
         self._publishers.clear()
         self._settlement.reset()

@@ -10,14 +10,27 @@ from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol
 
+import msgspec
 import numpy as np
 
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
+from cluster.wire.content import CONTENT, take_content
 
 FEW = 64
 """The number of values up to which plain Python is as fast as numpy, given numpy's fixed overhead."""
+
+
+_decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
+
+
+def stored_attributes(publication: bytes) -> dict[str, bool | int | float | str | None]:
+    """Decode a publication's attributes, dropping the raw MQTT content, which would duplicate them."""
+    attributes = _decode(publication)
+    if CONTENT in attributes:
+        take_content(attributes)
+    return attributes
 
 
 class HitColumns(Protocol):

@@ -48,6 +48,7 @@ from cluster.messages import (
     AskSeen,
     Batch,
     Commit,
+    CutBarrier,
     Drained,
     EpochDone,
     Event,
@@ -183,6 +184,8 @@ class Matcher:
                 self._abort(epoch)
             case Recover():
                 self._recover(message)
+            case CutBarrier():
+                self._out.append(Send(peer, message))
             case AskSeen():
                 self._out.append(Send(peer, SeenLately(msgspec.msgpack.encode(self.recent_attributes.seen()))))
             case _:

@@ -10,6 +10,7 @@
     broker_metrics       per-connection-point statistics for MQTT's $SYS topics
     handover             migration of durable sessions and rule state
     matched              the records that exit points write to the matched output
+    past                 cuts and reads of the matched output, for subscriptions with `since`
     membership, reports  joining and leaving; heartbeats and metrics
     transition           view changes, from Prepare to Retire or Abort
     recovery             replacing failed processes
@@ -79,9 +80,11 @@ from cluster.messages.events import (
     Loads,
     Nodes,
     NotStored,
+    OutputCut,
     OutputMarks,
     OutputSealed,
     OutputState,
+    PastRead,
     Received,
     SpawnFailed,
     Stored,
@@ -129,6 +132,7 @@ from cluster.messages.instructions import (
     Broadcast,
     CloseClient,
     Connect,
+    CutOutput,
     Disconnect,
     Flush,
     Instruction,
@@ -139,6 +143,7 @@ from cluster.messages.instructions import (
     PauseClient,
     Persist,
     ReadOutput,
+    ReadPast,
     RestAccepting,
     ResumeClient,
     SealOutput,
@@ -180,6 +185,7 @@ from cluster.messages.operators import (
     Status,
     StatusRequest,
 )
+from cluster.messages.past import Cut, CutBarrier, CutDone, Offsets, PastMessage, StoredRows, StoredSince
 from cluster.messages.publications import (
     Acknowledge,
     Batch,
@@ -268,6 +274,7 @@ AnyMessage = (
     | OperatorMessage
     | TransitionMessage
     | RecoveryMessage
+    | PastMessage
     | Relay
     | AttributeMessage
     | ReferralMessage
@@ -335,6 +342,10 @@ __all__ = [
     "ConditionReport",
     "ConditionRequest",
     "Connect",
+    "Cut",
+    "CutBarrier",
+    "CutDone",
+    "CutOutput",
     "Definition",
     "Definitions",
     "DefinitionsInForce",
@@ -405,11 +416,14 @@ __all__ = [
     "Node",
     "Nodes",
     "NotStored",
+    "Offsets",
     "OperatorRequest",
+    "OutputCut",
     "OutputMarks",
     "OutputSealed",
     "OutputState",
     "ParseFilter",
+    "PastRead",
     "PauseClient",
     "Peer",
     "Persist",
@@ -420,6 +434,7 @@ __all__ = [
     "PublisherState",
     "PublisherStates",
     "ReadOutput",
+    "ReadPast",
     "Ready",
     "Rebuild",
     "Rebuilt",
@@ -459,6 +474,8 @@ __all__ = [
     "Stop",
     "Store",
     "Stored",
+    "StoredRows",
+    "StoredSince",
     "StreamEnd",
     "SubscriptionChange",
     "SubscriptionId",

@@ -36,6 +36,8 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
     state: ConditionState = "starting"
     reason: str = ""
     """Why the condition is paused or has failed."""
+    past: str = ""
+    """The `since` or `warm` clause with which the condition starts, or ""."""
 
     @property
     def is_stopped(self) -> bool:
@@ -43,7 +45,7 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def text(self) -> str:
-        return f"{self.filter} then {self.rule}"
+        return f"{self.filter} then {self.rule} {self.past}".rstrip()
 
 
 class Definitions(Message, frozen=True, array_like=True, tag=110, gc=False):

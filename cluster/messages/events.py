@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from cluster.messages.ids import Peer
 from cluster.messages.membership import Node
+from cluster.messages.past import Offsets, StoredRows
 
 
 class Received(NamedTuple):
@@ -221,6 +222,33 @@ class Nodes(NamedTuple):
     nodes: list[Node]
 
 
+class OutputCut(NamedTuple):
+    """The result of CutOutput."""
+
+    token: int
+    offsets: Offsets | None
+    """Where the committed logs end, or None if the log of a removed exit point is not committed yet."""
+
+
+class PastRead(NamedTuple):
+    """The result of ReadPast. Each publisher's rows are in order."""
+
+    reader: int
+    batches: tuple[StoredRows, ...] = ()
+    offsets: Offsets | None = None
+    """Where to continue, or None if the read has failed."""
+    time_us: int = 0
+    """When the last row that was examined was released."""
+    gone_us: int = 0
+    """The latest acceptance time of the requested rows that have expired or cannot be decoded, or 0."""
+    lost_us: int = 0
+    """The latest time at which an exit point has lost rows, or 0."""
+    oldest_us: int = 0
+    """The earliest acceptance time that the output has a record of, or 0."""
+    error: str = ""
+    """Why the read has failed. It may be retried."""
+
+
 Event = (
     Received
     | LaneUp
@@ -233,6 +261,8 @@ Event = (
     | NotStored
     | OutputMarks
     | OutputSealed
+    | OutputCut
+    | PastRead
     | OutputState
     | SpawnFailed
     | Loads

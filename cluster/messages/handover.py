@@ -41,6 +41,8 @@ class HandSession(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     """(publisher, instance, sequence) of the last publication that the session accepted from each publisher."""
     folds: bytes = b""
     """The serialised rule state."""
+    replays: bytes = b""
+    """The serialised positions of the subscriptions with `since`."""
 
 
 class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=9, gc=False):

@@ -8,6 +8,7 @@ from cluster.messages.base import Message
 from cluster.messages.ids import Peer
 from cluster.messages.matched import Matched
 from cluster.messages.membership import Member
+from cluster.messages.past import Offsets
 
 
 class Send(NamedTuple):
@@ -200,6 +201,33 @@ class AdoptOutput(NamedTuple):
     slots: tuple[int, ...]
 
 
+class CutOutput(NamedTuple):
+    """Commit all rows that were appended so far to segments, then report OutputCut."""
+
+    token: int
+    slots: tuple[int, ...]
+    """The current exit points if the logs of all other slots must be committed too, otherwise empty."""
+
+
+class ReadPast(NamedTuple):
+    """Read the next matching rows of the matched output outside the event loop, and reply with PastRead."""
+
+    reader: int
+    """Identifies the subscription, which has at most one read in flight."""
+    normal_form: bytes
+    since_us: int
+    before_us: int
+    """Rows must have been accepted from `since_us` on, and before this time."""
+    offsets: Offsets
+    """The first offsets to read."""
+    end: Offsets
+    """The offsets at which to stop, which must be those of a cut."""
+    created_us: int
+    """When the cluster was created, or 0. Older rows come first, because their epochs are those of another cluster."""
+    size: int
+    """Maximum payload bytes of one batch, unless it has a single row."""
+
+
 Instruction = (
     Send
     | Broadcast
@@ -227,4 +255,6 @@ Instruction = (
     | ReadOutput
     | SealOutput
     | AdoptOutput
+    | CutOutput
+    | ReadPast
 )

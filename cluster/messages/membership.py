@@ -8,6 +8,7 @@ import msgspec
 
 from cluster.messages.base import Message
 from cluster.messages.ids import Peer
+from cluster.messages.past import StoredSince
 
 
 class Join(Message, frozen=True, array_like=True, tag=20, gc=False):
@@ -60,6 +61,8 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     epoch: int
     cluster: str = ""
     """The cluster's id, which clients receive when they log in."""
+    stored: StoredSince | None = None
+    """Since when every publication has been stored, or None without `output.all`."""
 
 
 class Left(Message, frozen=True, array_like=True, tag=60, gc=False):

@@ -374,6 +374,7 @@ class MqttConnection:
             durable_folds=True,
             shared_rules=True,
             skips=True,
+            past=True,
         )
         link.to_broker.append(self.hello)
 

@@ -37,6 +37,7 @@ from cluster.mqtt.parse_budget import ParseBudget, chunk_size
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
 from cluster.mqtt.topics import SYSTEM_TOPICS
+from cluster.past import with_past
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
 POLICY = "drop_oldest"
@@ -45,6 +46,7 @@ POLICY = "drop_oldest"
 _REASONS = {
     FilterError.code: Reason.TOPIC_FILTER_INVALID,
     "too_many": Reason.QUOTA_EXCEEDED,
+    "permission": Reason.NOT_AUTHORIZED,
 }
 """The SUBACK reason code for each error code of a Refused frame."""
 _NOT_PERMITTED = "never true: this user receives"
@@ -233,13 +235,13 @@ class Subscribing:
             held = self.by_text[asked.text] = MqttSubscription(
                 self._new_number(is_second=False), asked, options, identifier
             )
-            self._request(answer, held, carried, retained=options.retain_handling < 2 and not asked.group)
+            self._request(answer, held, carried, retained=options.retain_handling < 2 and asked.takes_retained)
             return
         is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
         if not is_same or not former.is_open or asked.rule:  # resubscribing restarts a rule that has ended
             held = self.by_text[asked.text] = MqttSubscription(former.number, asked, options, identifier, former)
             self._request(answer, held, carried, retained=False)
-        retained = options.retain_handling == 0 and not asked.group and not asked.rule
+        retained = options.retain_handling == 0 and asked.takes_retained and not asked.rule
         if retained or former.asked != asked:
             self._close(self._seconds.pop(asked.text, None))
         if retained:
@@ -277,7 +279,7 @@ class Subscribing:
             text += f" then {asked.rule}"
         policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
         initial = INITIAL_VALID if retained else INITIAL_NONE
-        self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial))
+        self._link.to_broker.append(Subscribe(request, held.number, with_past(text, asked.past), policy, initial))
 
     def find(self, number: int) -> MqttSubscription | None:
         """Return the open or closed subscription that a notification refers to."""

@@ -31,6 +31,7 @@ from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
 from cluster.mqtt.reasons import ViolationError, malformed
 from cluster.mqtt.topics import SYSTEM_TOPICS, check_topic_filter, filter_of_topics, has_exact_filter
+from cluster.past import Past, split_past
 
 WHERE = "where"
 """The default keyword that starts a topic filter with a content filter, as in `where/FILTER/TOPICS`."""
@@ -46,7 +47,7 @@ _SUFFIX = re.compile(r"\?(?![/?]|\Z)")
 
 A `?` does not qualify if it ends a topic level or is followed by another `?`.
 """
-_LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\$\w|\w\(")
+_LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\bsince\s+\d|\$\w|\w\(")
 """Signs of a filter: a comparison, a rule, a context variable or a function call."""
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
 
@@ -67,6 +68,13 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     """The subscription's stateful rule (the text after `then`), or ""."""
     warning: str = ""
     """A warning that the text after a `?` looks like a filter but is treated as part of the topic, or ""."""
+    past: Past | None = None
+    """The subscription's `since` or `warm` clause."""
+
+    @property
+    def takes_retained(self) -> bool:
+        """Whether a new subscription receives the retained messages. With `since`, they would be duplicates."""
+        return not self.group and self.past is None
 
     @property
     def ended_by(self) -> tuple[str, ...]:
@@ -122,10 +130,13 @@ def read_subscription(
     if len(values) > 1 and sum(map(len, values)) > longest:
         raise FilterError(f"all {WHERE_PROPERTY} together have more than {longest} characters", limit=longest)
     conditions += [_filter_and_rule(value, limits) for value in values]
-    rules = [rule for _, rule in conditions if rule]
+    rules = [rule for _, rule, _ in conditions if rule]
+    pasts = [past for _, _, past in conditions if past is not None]
+    if len(pasts) > 1 or (pasts and asked.startswith(SYSTEM_TOPICS)):
+        raise FilterError("a subscription has one 'since' or 'warm', and none for $SYS")
     _check_combination(asked, group, rules)
-    joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _ in conditions)])
-    return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning)
+    joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _, _ in conditions)])
+    return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning, *pasts)
 
 
 def _is_topic_filter(text: str) -> bool:
@@ -136,8 +147,9 @@ def _is_topic_filter(text: str) -> bool:
     return True
 
 
-def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:
-    """Return the parsed filter and the unparsed text of its rule, which is "" if there is none."""
+def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str, Past | None]:
+    """Return the parsed filter, the unparsed text of its rule ("" if there is none), and its `since` clause."""
+    text, past = split_past(text)
     condition, begin = filter_and_rule(text, limits)
     for name in names_in(text):
         reason = f"an MQTT client has no context to give ${name} a value: write the value, text in quotes"
@@ -145,7 +157,7 @@ def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str]:
     rule = "" if begin is None else text[begin:].strip()
     if begin is not None and not rule:
         raise FilterError("a rule is missing behind 'then'", position=begin)
-    return condition, rule
+    return condition, rule, past
 
 
 def _check_combination(topic_filter: str, group: str, rules: list[str]) -> None:
@@ -186,16 +198,18 @@ def _decoded(written: str) -> str:
     return _ENCODED.sub(lambda found: chr(int(found[1], 16)), written)
 
 
-def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str]:
+def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str, Past | None]:
     """Parse the filter after a `?`, falling back to EMQX's syntax."""
     try:
         return _filter_and_rule(text, limits)
     except FilterError as error:
         clauses = [_OPERATOR.split(clause) for clause in text.split("&")] if error.limit is None else []
+        if split_past(text)[1] is not None:
+            raise
         if not clauses or any(len(parts) != 3 or not parts[0].strip() or not parts[2].strip() for parts in clauses):
             raise
         conditions = [_emqx_condition(name.strip(), operator, value.strip()) for name, operator, value in clauses]
-        return tree.all_of(conditions), ""
+        return tree.all_of(conditions), "", None
 
 
 def _emqx_condition(name: str, operator: str, value: str) -> Tree:

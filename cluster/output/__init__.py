@@ -15,6 +15,9 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     slot_writer  combines all of the above for one exit point slot
     adopting     seals the write-ahead files of slots without an exit point
     reader       reads the log while it is being written
+    evaluate     evaluates filters on Arrow batches
+    payloads     converts rows back to publications
+    past         reads the rows of a subscription with `since`
     verify       checks the log's integrity
     number_set   finds duplicate and missing offsets
     disk         the file system interface

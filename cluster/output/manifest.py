@@ -23,7 +23,7 @@ from cluster.errors import newer_format
 from cluster.output.disk import ReadableDisk
 from cluster.output.errors import OutputError
 
-FORMAT = 2
+FORMAT = 3
 """The version of the output log's file formats, stored in each manifest's first line. Absent in version 1."""
 FOLDER = "_kittiwake"
 STORE_MARKER = f"{FOLDER}/store"
@@ -95,6 +95,10 @@ class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", ta
     lost: list[Lost] = []
     expired: int = 0
     """Total rows deleted by retention."""
+    expired_us: int = 0
+    """The latest `time_accepted` of the rows deleted by retention, or 0."""
+    lost_us: int = 0
+    """The latest time at which rows were dropped on a full disk or found corrupt, or 0."""
     format: int = FORMAT
 
 
@@ -102,12 +106,13 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
     """A manifest line that atomically adds and removes segments, and updates the offsets `first` and `next`."""
 
     why: str
-    """`seal` (new rows), `compact`, `expire`, or `count` (records the decoded size of an existing segment)."""
+    """`seal` (new rows), `compact`, `expire`, `count` (records the decoded size of a segment), or `drop`."""
     first: int
     next: int
     added: list[Segment] = []
     removed: list[str] = []
     lost: list[Lost] = []
+    lost_us: int = 0
 
 
 class _Versioned(msgspec.Struct):
@@ -171,6 +176,8 @@ class Manifest:
     first: int = 0
     next: int = 0
     expired: int = 0
+    expired_us: int = 0
+    lost_us: int = 0
     segments: dict[str, Segment] = field(default_factory=dict)
     lost: list[Lost] = field(default_factory=list)
     lines: int = 0
@@ -190,6 +197,8 @@ class Manifest:
             segments=sorted(self.segments.values(), key=lambda one: (one.first, one.path)),
             lost=self.lost,
             expired=self.expired,
+            expired_us=self.expired_us,
+            lost_us=self.lost_us,
         )
 
     def apply(self, line: Line) -> None:
@@ -198,7 +207,7 @@ class Manifest:
             assert not self.lines, "a checkpoint that is not the first line"
             self.slot, self.term, self.claim, self.expired = line.slot, line.term, line.claim, line.expired
             self.segments = {one.path: one for one in line.segments}
-            self.lost = list(line.lost)
+            self.lost, self.expired_us = list(line.lost), line.expired_us
         else:
             assert self.lines, "a change before a checkpoint"
             assert line.next >= self.next, f"the next offset goes back from {self.next} to {line.next}"
@@ -207,11 +216,12 @@ class Manifest:
                 self.removed.append(path)
                 if line.why == "expire":
                     self.expired += gone.rows
+                    self.expired_us = max(self.expired_us, gone.time_last_us)
             for one in line.added:
                 assert one.path not in self.segments, f"{one.path} is added twice"
                 self.segments[one.path] = one
             self.lost += line.lost
-        self.first, self.next = line.first, line.next
+        self.first, self.next, self.lost_us = line.first, line.next, max(self.lost_us, line.lost_us)
         self.lines += 1
 
 

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-import msgspec
 import pyarrow as pa
 
-from cluster.exit_point.matched import rows_of
+from cluster.exit_point.matched import rows_of, stored_attributes
 from cluster.messages.ids import SESSION_BITS, SESSION_MASK
 from cluster.output.rows import Row, RowColumns
 from cluster.output.write_ahead import Rows
-from cluster.wire.content import CONTENT, take_content
 
 YIELD_US = 1000
 ROW_US = 10
@@ -32,16 +30,6 @@ PIECE_BYTES = 4 << 20
 
 With PIECE_ROWS and PIECE_SUBSCRIPTIONS, it ensures that a call holds the GIL for only 1 to 2 ms.
 """
-
-_decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
-
-
-def _attributes(publication: bytes) -> dict[str, bool | int | float | str | None]:
-    """Decode a publication's attributes, dropping the raw MQTT content, which would duplicate them."""
-    attributes = _decode(publication)
-    if CONTENT in attributes:
-        take_content(attributes)
-    return attributes
 
 
 def client_name(client: int, names: Mapping[int, str]) -> str:
@@ -78,7 +66,7 @@ def table_of_rows(
                     run.published_us or None,
                     run.time_us,
                     released_us,
-                    _attributes(row.payload),
+                    stored_attributes(row.payload),
                     subscriptions,
                     sorted({client_name(client, names) for client in clients})
                     if len(clients) != 1

@@ -13,6 +13,7 @@ itself, and publishes copies of that manifest for readers (`publishing.py`).
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable
 
 import pyarrow as pa
@@ -113,8 +114,15 @@ class SlotLog:
         """Write the table as one segment per day, and commit the log up to offset `next`. Return the segments."""
         assert not len(table) or table.column("offset")[0].as_py() >= self.manifest.next, "rows are sealed twice"
         added = [self.write([rows], day) for day, rows in (by_day(table) if len(table) else [])]
-        self.commit(Change(why="seal", first=self.manifest.first, next=next, added=added, lost=list(lost)))
+        ranges = list(lost)
+        lost_us = time.time_ns() // 1000 if ranges else 0  # the rows' own times are lost with them
+        self.commit(Change(why="seal", first=self.manifest.first, next=next, added=added, lost=ranges, lost_us=lost_us))
         return added
+
+    def record_drop(self, time_us: int) -> None:
+        """Commit that rows were dropped at this time, unless a later loss is recorded. Raises as `commit`."""
+        if time_us > self.manifest.lost_us:
+            self.commit(Change(why="drop", first=self.manifest.first, next=self.manifest.next, lost_us=time_us))
 
     def commit(self, change: Change) -> None:
         """Durably append a change to the manifest.

@@ -16,7 +16,6 @@ Requires the `analytics` extra.
     offsets       the position of a streaming query
     partitions    divides segments among Spark tasks, and reads them
     pruning       pushes Spark's filters down to segments and rows
-    evaluate      evaluates Kittiwake filters on Arrow batches
     frames        shortcuts that create DataFrames
     attributes    selects an attribute as a column, regardless of its type
     jobs/         the jobs of `kittiwake analyse`

@@ -16,11 +16,12 @@ import pyarrow.compute as pc
 from pyspark.sql.datasource import Filter, InputPartition
 
 from cluster.errors import SparkError
+from cluster.output import evaluate
 from cluster.output.disk import open_disk
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
 from cluster.output.reader import Log
-from cluster.spark import evaluate, pruning
+from cluster.spark import pruning
 from cluster.spark.options import Options
 from cluster.spark.pruning import DATE
 

@@ -28,6 +28,7 @@ from cluster.messages import (
     Broadcast,
     CloseClient,
     Connect,
+    CutOutput,
     Disconnect,
     Drained,
     Event,
@@ -48,6 +49,7 @@ from cluster.messages import (
     Peer,
     Persist,
     ReadOutput,
+    ReadPast,
     Received,
     SealOutput,
     Send,
@@ -292,6 +294,10 @@ class Assembly:
                 self.feed(peer, OutputMarks(self.matched_disk.marks()))
             case SealOutput():
                 self.feed(peer, OutputSealed())
+            case CutOutput():
+                self.feed(peer, self.matched_disk.cut(peer.slot, instruction))
+            case ReadPast():
+                self.feed(peer, self.matched_disk.read(instruction))
             case AdoptOutput():
                 pass  # the in-memory output has no files to seal
             case _:

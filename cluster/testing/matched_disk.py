@@ -8,11 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import count
+
+import msgspec
 
 from cluster.exit_point.marks import WrittenMarks
-from cluster.exit_point.matched import MatchedRow, rows_of
-from cluster.messages import AppendOutput
+from cluster.exit_point.matched import MatchedRow, rows_of, stored_attributes
+from cluster.language import decode_normal, normal_matches
+from cluster.messages import AppendOutput, CutOutput, OutputCut, PastRead, ReadPast
 from cluster.messages.matched import Matched
+from cluster.wire.columns import UINT32, UINT64, pack
+
+READ_ROWS = 256
+
+_stamps = count()
 
 
 @dataclass
@@ -32,6 +41,8 @@ class SlotRows:
     full: bool = False
     """Set this to simulate a full disk."""
     durable: int = 0
+    stamps: list[int] = field(default_factory=list)
+    """For each row, when it was written, in an order that all logs share."""
 
     def append(self, asked: AppendOutput) -> bool:
         """Append rows to the log. Return False if the disk is full."""
@@ -46,6 +57,7 @@ class SlotRows:
     def keep(self, matched: Matched) -> None:
         """Add the rows of an output record, and advance each publisher's last written sequence number."""
         self.rows += rows_of(matched)
+        self.stamps += [next(_stamps)] * matched.rows
         self.marks.take(matched)
 
     def sync(self) -> int | None:
@@ -78,6 +90,29 @@ class MatchedDisk:
         for slot in self.slots.values():
             marks.merge(slot.marks)
         return marks
+
+    def cut(self, slot: int, asked: CutOutput) -> OutputCut:
+        """Return where an exit point's log ends, and those without an exit point if the instruction asks for them."""
+        removed = [number for number in self.slots if asked.slots and number not in asked.slots]
+        return OutputCut(asked.token, {number: len(self.slot(number).rows) for number in (slot, *removed)})
+
+    def read(self, asked: ReadPast, count: int = READ_ROWS) -> PastRead:
+        """Examine the next `count` rows in the order in which they were written, and return those that match."""
+        form, offsets, batches = decode_normal(asked.normal_form), dict(asked.offsets), []
+        following = [
+            (self.slots[slot].stamps[offset], slot, offset)
+            for slot, end in asked.end.items()
+            for offset in range(offsets.get(slot, 0), end)[:count]
+        ]
+        time_us = 0
+        for _, slot, offset in sorted(following)[:count]:
+            run, sequence, payload, _ = self.slots[slot].rows[offset]
+            offsets[slot], time_us, attributes = offset + 1, run.time_us, stored_attributes(payload)
+            if asked.since_us <= time_us < asked.before_us and normal_matches(form, attributes):
+                payload = msgspec.msgpack.encode(attributes)
+                numbers = pack(UINT32, [0]), pack(UINT64, [sequence]), pack(UINT32, [len(payload)])
+                batches.append(([(run.publisher, run.instance, time_us)], *numbers, payload))
+        return PastRead(asked.reader, tuple(batches), offsets if following else asked.end, time_us)
 
     def all_rows(self) -> Iterable[tuple[int, int, MatchedRow]]:
         for number, slot in sorted(self.slots.items()):

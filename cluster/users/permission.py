@@ -151,9 +151,14 @@ class Permission:
         """
         return None if self.unrestricted_receive else (self._scope, encode_normal(self.results.form or NOTHING))
 
+    @property
+    def past_us(self) -> int:
+        """The maximum age of the stored publications that the user may read, in microseconds."""
+        return 1 << 62 if self.past == ALL else 0 if self.past == NONE else round(seconds_of(self.past, "past") * 1e6)
+
     def check_past(self, age_us: int) -> None:
         """Raise RefusedError unless the user may read stored publications of this age."""
-        if self.past == ALL or (self.past != NONE and age_us <= seconds_of(self.past, "past") * 1e6):
+        if self.past_us and age_us <= self.past_us:
             return
         limit = (
             "no stored publications" if self.past == NONE else f"only the stored publications of the last {self.past}"

@@ -13,6 +13,7 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
                                      <-   Done | Refused
                                      <-   Notify                    a batch of notifications
                                      <-   NotifyValid               retained publications for a new subscription
+                                     <-   NotifyPast                notifications for a subscription with `since`
                                      <-   Skipped                   a rule could not use some readings
     Consumed(count)                  ->                             cumulative; grants delivery credit
     Settle                           ->                             durable sessions: acknowledge single notifications
@@ -157,6 +158,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the client can decode the Skipped frame."""
     referral: Referral | None = None
     """Set if the client can follow Bye `partner`, or has followed it."""
+    past: bool = False
+    """Whether the client can decode the NotifyPast frame, which subscriptions with `since` or `warm` require."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -240,6 +243,8 @@ class Subscribe(Frame, frozen=True, array_like=True, tag=3, gc=False):
     notice."""
     wakes: bool = True
     """Whether the subscription counts as interest in the sources that it can match."""
+    resume: bytes = b""
+    """For a subscription with `since` that an earlier connection had: the latest `NotifyPast.cursor`."""
 
 
 class Unsubscribe(Frame, frozen=True, array_like=True, tag=4, gc=False):
@@ -680,6 +685,7 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     newer notifications with the same key replaced them. `quota`: the durable session's disk quota was full.
     `max_deliver`: they reached the delivery limit and went to the dead-letter file. `rejected`: the client made them
     dead letters. `closed`: the client closed their durable subscription.
+    `incomplete`: a subscription with `partial` has skipped this many gaps in the stored past.
     """
     notifications: int
     """How many notifications were dropped."""
@@ -785,6 +791,23 @@ class NotifyValid(Frame, frozen=True, array_like=True, tag=75, gc=False):
     """uint32 per publication: its size in `payload`."""
     payload: bytes
     """The publications, concatenated. Each publication is one MessagePack map."""
+
+
+class NotifyPast(Frame, frozen=True, array_like=True, tag=78, gc=False):
+    """Stored or live notifications of a subscription with `since` that has no rule, in a session that is not durable.
+
+    They count towards the total in the Consumed frame. Each publisher's order holds within the subscription only. After
+    `Subscribe.resume`, notifications may be repeated, so the client must track each publisher's last sequence number.
+    """
+
+    number: int
+    """The subscription's number."""
+    rows: Notify
+    """The notifications, of which there may be none."""
+    initial: bool
+    """Whether the subscription is still receiving what was stored before it opened."""
+    cursor: bytes
+    """Where the subscription can resume after this frame, or empty. The first cursor precedes the Done frame."""
 
 
 class DefinedCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -980,6 +1003,7 @@ ServerFrame = (
     | Refused
     | Notify
     | NotifyValid
+    | NotifyPast
     | Dropped
     | Skipped
     | Ping

@@ -8,8 +8,8 @@ import pyarrow as pa
 import pytest
 
 from cluster.language.filter import Filter, parse
+from cluster.output.evaluate import true_rows
 from cluster.output.rows import attributes_of, table_of
-from cluster.spark.evaluate import true_rows
 from tests.properties.test_language import filters, near_values, random_attributes
 from tests.selection import seeds
 from tests.spark.rows import make_row

@@ -34,10 +34,10 @@ from cluster.client.core.columns import Run, columns_of, split, without
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification, decode_numbers
 from cluster.client.core.positions import Positions
-from cluster.client.core.served import Served, ServedInContext
+from cluster.client.core.served import Served, ServedInContext, ServedPast
 from cluster.errors import CodecError, KittiwakeError, RefusedError
 from cluster.wire.codec import decode
-from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyValid, Skipped
+from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
 from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
@@ -83,6 +83,8 @@ class Delivery:
         self._served: dict[int, Served] = {}
         """For each subscription with initial="valid", the retained publications that it has received."""
         self._served_in_context = ServedInContext()
+        self._pasts: dict[int, ServedPast] = {}
+        """The position of each subscription with `since`, by number."""
         self.positions: Positions | None = None
         """The acknowledgement state of a durable session, or None in other sessions."""
         self.left_behind: Inbox | None = None
@@ -141,6 +143,7 @@ class Delivery:
         self._stray.discard(number)
         self._served_in_context.numbers.discard(number)
         self._served.pop(number, None)
+        self._pasts.pop(number, None)
         inbox = self._inboxes.pop(number, None)
         if inbox is not None:
             inbox.numbers.discard(number)
@@ -178,9 +181,15 @@ class Delivery:
         return self._inboxes.get(number)
 
     def awaits_valid(self, number: int) -> bool:
-        """Return whether more retained publications are expected for a subscription."""
+        """Return whether more retained or stored publications are expected for a subscription."""
+        if number in self._pasts:
+            return not self._pasts[number].is_caught_up
         served = self._served.get(number)
         return served is not None and not served.complete
+
+    def cursor_of(self, number: int) -> bytes:
+        """Return where a subscription with `since` resumes, or b"" for any other subscription."""
+        return self._pasts[number].cursor if number in self._pasts else b""
 
     def open_wide(self, inbox: Inbox) -> None:
         """Route all notifications to this inbox instead of the others, until it is closed."""
@@ -550,6 +559,33 @@ class Delivery:
             if frame.number in self._inboxes:
                 touched.add(self._inboxes[frame.number])  # wakes `caught_up` even if the series was empty
         return touched
+
+    def notify_past(self, frame: NotifyPast, *, counted: bool) -> set[Inbox]:
+        """Dispatch the new notifications of a subscription with `since`. Otherwise like `notify_valid`."""
+        of_run, sequences, lengths, matches = columns_of(frame.rows)
+        numbers, payload = frame.rows.numbers, frame.rows.payload
+        own = self._inboxes.get(frame.number)
+        if own is None:
+            self.taken += len(of_run) * counted
+            return set()
+        past = self._pasts.setdefault(frame.number, ServedPast())
+        past.cursor = frame.cursor or past.cursor
+        past.is_caught_up |= not frame.initial
+        if duplicates := past.marks.take(of_run, sequences):
+            self.pass_over(len(duplicates) * counted)
+            of_run, sequences, lengths, _, _, payload = without(
+                duplicates, of_run, sequences, lengths, matches, numbers, payload
+            )
+        inbox = own if self.wide is None else self.wide
+        holders = int(counted and not inbox.aside)
+        self.taken += len(of_run) * (counted - holders)
+        ids, initial, at = (frame.number,), not past.is_caught_up, 0
+        for run, sequence, length in zip(of_run, sequences, lengths, strict=True):
+            inbox.queue.append(Notification(run, sequence, payload[at : at + length], ids, holders, initial=initial))
+            at += length
+        if inbox.aside:
+            inbox.shed(self.buffer_limit, self.dropped)
+        return {own, inbox}
 
     def notify_results(self, frame: Notify, *, counted: bool) -> set[Inbox]:
         """Dispatch a frame of rule results without deduplicating them. If `counted`, they use the receive window.

@@ -34,6 +34,7 @@ from cluster.wire.frames import (
     Goodbye,
     Moved,
     Notify,
+    NotifyPast,
     NotifyValid,
     Ping,
     Pong,
@@ -91,6 +92,9 @@ class FormerSession:
                     case NotifyValid():
                         touched |= self._delivery.notify_valid(frame, counted=False)
                         self._count_arrived(len(frame.run) // 4)
+                    case NotifyPast():
+                        touched |= self._delivery.notify_past(frame, counted=False)
+                        self._count_arrived(len(frame.rows.run) // 4)
                     case Dropped():
                         self._delivery.drop(frame)
                     case Ping():

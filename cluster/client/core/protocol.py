@@ -58,6 +58,7 @@ from cluster.wire.frames import (
     Move,
     MoveOver,
     Notify,
+    NotifyPast,
     NotifyValid,
     Ping,
     Pong,
@@ -127,6 +128,7 @@ class ClientProtocol:
         self.requests = Requests()
         self.sources = Sources()
         self.delivery = Delivery(receive_window)
+        self.requests.cursor_of = self.delivery.cursor_of
         self.durable_inboxes = DurableInboxes(self.delivery)
         self._unread = Unread(self.delivery)
         self.welcome: Welcome | None = None
@@ -181,6 +183,7 @@ class ClientProtocol:
             folds=True,
             shared_rules=True,
             skips=True,
+            past=True,
             referral=self.referral,
         )
         if self.durable is not None:
@@ -318,6 +321,10 @@ class ClientProtocol:
                 return
             touched = self.delivery.notify_valid(frame, counted=True)
             if touched:
+                outcomes.append(Arrived(touched))
+        elif isinstance(frame, NotifyPast):
+            self.delivery.hold(len(frame.rows.run) // 4)
+            if touched := self.delivery.notify_past(frame, counted=True):
                 outcomes.append(Arrived(touched))
         elif isinstance(frame, Acknowledged):
             outcomes.extend(self.publishing.acknowledge(frame))

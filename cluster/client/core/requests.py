@@ -145,6 +145,8 @@ class Requests:
         """The numbers of subscriptions that still have to be resent to the broker after a reconnect."""
         self.context: dict[str, ContextValue] = {}
         """The confirmed values of the filters' `$name` variables. The dict is replaced, never modified in place."""
+        self.cursor_of: Callable[[int], bytes] = lambda _: b""
+        """Returns where a subscription with `since` resumes on a new connection."""
         self._next_id = 1
         self._next_number = 0
         self._connected = False
@@ -448,7 +450,16 @@ class Requests:
             request.repeated = True
             policy = request.policy.removesuffix(PASSIVE)
             wakes = policy == request.policy
-            frame = Subscribe(request.id, request.number, request.filter, policy, initial, again, wakes=wakes)
+            frame = Subscribe(
+                request.id,
+                request.number,
+                request.filter,
+                policy,
+                initial,
+                again,
+                wakes,
+                self.cursor_of(request.number),
+            )
             self._output.append(encode_frame(frame))
 
 

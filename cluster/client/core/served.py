@@ -16,6 +16,7 @@ from collections import OrderedDict
 from cluster.wire.sequences import Key, Watermarks
 
 PUBLISHERS_KEPT = 10_000
+PAST_PUBLISHERS_KEPT = 100_000
 NOTIFICATIONS_KEPT = 10_000
 
 
@@ -54,6 +55,18 @@ class Served:
         """
         if self._whole:
             self._live = live
+
+
+class ServedPast:
+    """The position of a subscription with `since` in a session that is not durable.
+
+    After a reconnect, the broker continues at the cursor, and so repeats the notifications that followed it.
+    """
+
+    def __init__(self) -> None:
+        self.cursor = b""
+        self.marks = Watermarks(PAST_PUBLISHERS_KEPT)
+        self.is_caught_up = False
 
 
 class ServedInContext:

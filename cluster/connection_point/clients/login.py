@@ -185,6 +185,7 @@ class Login:
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection = connection.number
         session.instance = hello.instance
+        session.knows_past = hello.past
         session.knows_folds = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules
         session.rules.takes_notices = hello.skips

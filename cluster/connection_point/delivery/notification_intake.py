@@ -20,6 +20,7 @@ from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries
 from cluster.connection_point.journal import Journal, Took
+from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.conditions.audience import addressed, has_results, takes_results_only
 from cluster.connection_point.rules.folds import Folds
@@ -49,6 +50,7 @@ class NotificationIntake:
         journal: Journal,
         tokens: RunTokens,
         folds: Folds,
+        replays: Replays,
         writer: NotificationWriter,
         rule_keys: int,
     ) -> None:
@@ -60,6 +62,7 @@ class NotificationIntake:
         self._journal = journal
         self._tokens = tokens
         self._folds = folds
+        self._replays = replays
         self._writer = writer
         self._groups = GroupDeliveries()
 
@@ -85,6 +88,8 @@ class NotificationIntake:
             if session.durable is not None:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.
                 self._tokens.hold_until_stored(tokens_of(exit_point, message, runs))
+            if session.subscriptions.replays:
+                self._replays.collect(session, chunk)
             if duplicates or session.durable is not None or session.subscriptions.shared_any:
                 chunk, waiting = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
                 if waiting and not session.is_within_limit:
@@ -136,6 +141,8 @@ class NotificationIntake:
     def _filter(self, session: Session, chunk: Chunk, any_results: bool) -> Chunk:
         """Return the notifications that the session may receive and still wants."""
         subscriptions = session.subscriptions
+        if subscriptions.replays and chunk.run:
+            chunk = self._replays.others(session, chunk)
         if subscriptions.closed_any and chunk.run:
             chunk = chunk.only(subscriptions.live)
         if session.guard is not None and len(chunk):

@@ -19,6 +19,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Refusal, Session
 from cluster.connection_point.rules.folds import Folds
@@ -65,7 +66,9 @@ class DurableSessions:
         client_departure: ClientDeparture,
         validity: Validity,
         folds: Folds,
+        replays: Replays,
     ) -> None:
+        self._replays = replays
         self._folds = folds
         self._clock = clock
         self._membership = membership
@@ -205,6 +208,7 @@ class DurableSessions:
         self._table.touched.pop(durable.number, None)
         for initial in durable.serving.values():
             self._validity.forget(durable.number, initial)
+        self._replays.forget(session)
         self._folds.forget(session)
         self._resident_sessions.end(durable)
         self._changes.close_all(session)

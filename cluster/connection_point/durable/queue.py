@@ -128,6 +128,11 @@ class UnsettledQueue:
             and self._usage.bytes < config.total_bytes
         )
 
+    @property
+    def free(self) -> int:
+        """The number of further notifications with which the session uses half its quota."""
+        return (self._config.queue_messages + 1) // 2 - len(self.entries)
+
     def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:
         """Return the size of the queue from `first` to `position`, as (notifications, bytes).
 

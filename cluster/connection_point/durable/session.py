@@ -226,10 +226,11 @@ class DurableSession(SessionQueue):
                 return {"state": "waiting", "taken_us": entry.run[2], "numbers": numbers}
         return None
 
-    def push(self, chunk: Chunk) -> Position:
+    def push(self, chunk: Chunk, *, given: bool = False) -> Position:
         """Append notifications to the queue, and schedule them for writing to disk.
 
-        Returns the position of the last one that can block its publisher, or 0 if none can.
+        Returns the position of the last one that can block its publisher, or 0 if none can. `given` flags the
+        notifications as older than their subscription.
         """
         lengths = columns.unpack(columns.UINT32, chunk.lengths)
         matches = columns.unpack(columns.UINT32, chunk.matches)
@@ -247,7 +248,7 @@ class DurableSession(SessionQueue):
             chunk.facts or repeat(None, len(chunk)),
             strict=True,
         ):
-            entry = OwedNotification(0, chunk.runs[run], sequence, own, payload, blocks[own], False, facts, told_under)
+            entry = OwedNotification(0, chunk.runs[run], sequence, own, payload, blocks[own], given, facts, told_under)
             if shelf.numbers:
                 entry.numbers, aside = shelf.split(own)
                 entry.blocks = self._blocks(entry.numbers)
@@ -262,6 +263,16 @@ class DurableSession(SessionQueue):
         self.save()
         self._trim()
         return blocked
+
+    def space(self, number: int) -> int:
+        """Return how many notifications a subscription can add without evicting any or delaying a publisher."""
+        queue, flight, flow = self._queue, self._delivery_progress.flight, self._flow
+        if number in self._shelf.numbers or not queue.half_empty:
+            return 0
+        head = self._delivery_progress.next() if self.window else None
+        if head is not None and 2 * queue.extent(head, queue.next)[1] >= flow.queue_bytes:
+            return 0
+        return min(queue.free, (flow.queue_messages + 1) // 2 - len(queue) + len(flight)) if self.window else queue.free
 
     def _trim(self) -> None:
         """Drop the notifications that exceed the quota."""

@@ -25,6 +25,7 @@ from cluster.connection_point.durable import DurableSession, HeldSubscription, S
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import FoldResumption
 from cluster.connection_point.state.clock import Clock
@@ -92,7 +93,9 @@ class SessionReceiver:
         client_departure: ClientDeparture,
         validity: Validity,
         fold_resumption: FoldResumption,
+        replays: Replays,
     ) -> None:
+        self._replays = replays
         self._fold_resumption = fold_resumption
         self._clock = clock
         self._membership = membership
@@ -182,6 +185,7 @@ class SessionReceiver:
         key = client_key(self._membership.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
         session = self._durable_sessions.detached(durable, access_point)
+        self._replays.open_held(session)
         self._fold_resumption.open_held(session)
         arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session, self._journal.present)
         changes = []
@@ -211,6 +215,7 @@ class SessionReceiver:
         session, durable = arrival.session, arrival.session.as_durable
         arrival.finishing = True
         durable.take_over(message.state, message.deliveries, _entries_decoder.decode(message.entries), message.marks)
+        self._replays.take_over(session, message.replays)
         if session.folds:
             self._fold_resumption.take_over(session, message.folds, {mark[:2]: mark[2] for mark in message.marks})
         self._journal.then(partial(self._is_here, client_id, arrival, durable))

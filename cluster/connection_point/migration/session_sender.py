@@ -28,6 +28,7 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.past.replays import moved_positions
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_resumption import moved_folds
 from cluster.connection_point.state.clock import Clock
@@ -192,8 +193,12 @@ class SessionSender:
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
         marks = [(*origin, upto) for origin, upto in (self._marks if durable.marks is None else durable.marks).items()]
-        encoded, folds = msgspec.msgpack.encode(entries), moved_folds(hand.session)
-        message = HandSession(hand.handover, durable.client_id, state, deliveries, encoded, marks, folds)
+        encoded, folds, replays = (
+            msgspec.msgpack.encode(entries),
+            moved_folds(hand.session),
+            moved_positions(hand.session),
+        )
+        message = HandSession(hand.handover, durable.client_id, state, deliveries, encoded, marks, folds, replays)
         self._channel.send(hand.receiver, message)
 
     def _start_over(self, slot: int) -> None:

@@ -57,6 +57,8 @@ class FoldStore:
             folded.recorder, folded.saved_status = None, b""
             folded.backlog.saved = folded.retained.saved = range(0)
             self._journal.write(RemoveFold(folded.session.durable.number, folded.number))
+            if (replay := folded.session.subscriptions.replays.get(folded.number)) is not None:
+                replay.save_again()  # its position is among the deleted records
 
     def listens(self, now_us: int) -> None:
         """Record a heartbeat: this connection point could receive readings at `now_us`."""

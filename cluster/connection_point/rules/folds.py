@@ -29,6 +29,7 @@ from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.journal import Journal
+from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_store import FoldStore
 from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, Taken
@@ -71,6 +72,20 @@ _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 def _is_migrating(folded: FoldedSubscription[Session]) -> bool:
     """Return whether a rule's state is on its way to or from another connection point."""
     return folded.awaits_state or folded.session.is_frozen or folded.session.rules.are_stopped
+
+
+def _replay_of(folded: FoldedSubscription[Session]) -> Replay | None:
+    return folded.session.subscriptions.replays.get(folded.number)
+
+
+def _is_in_past(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule runs on stored publications for the first time, so that the wall clock is irrelevant."""
+    return (replay := _replay_of(folded)) is not None and not replay.cursor.is_caught_up
+
+
+def _is_behind(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule's clock follows the publications that its subscription has yet to deliver."""
+    return (replay := _replay_of(folded)) is not None and replay.is_behind
 
 
 class Folds:
@@ -157,7 +172,7 @@ class Folds:
         if query is not None:
             folded = self.begin(session, number, filter, query)
             folded.awaits_valid = valid
-            if again and session.rules.coming is not None:
+            if again and session.rules.coming is not None and number not in session.subscriptions.replays:
                 folded.awaits_state = True
             elif again or former is not None:
                 self._send_restarted(folded)
@@ -177,7 +192,9 @@ class Folds:
         if session.folded_under is None:
             self._fold_under(session)
         for_rows, for_backlog = self._budgets[session.key]
-        fold = None if query is None else Fold(query, self._clock.time_us, self._limits, for_rows, session.context)
+        replay = session.subscriptions.replays.get(number)
+        start_us = self._clock.time_us if replay is None or replay.is_live else replay.cursor.time_us
+        fold = None if query is None else Fold(query, start_us, self._limits, for_rows, session.context)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
         folded = FoldedSubscription(session, number, filter, query, fold, backlog, retained, self._taken)
         session.folds[number] = folded
@@ -292,21 +309,24 @@ class Folds:
         """
         due = [] if self._membership.recovering else self.lifetimes.take_due(self._clock.time_us)
         for one in due:
-            session, number = one.session, one.number
-            folded = session.folds.get(number)
-            if folded is not None and folded.fold is None:
-                continue
-            # A subscription without a rule gets one that has ended, which discards the matches that are in flight.
-            folded = folded or self.begin(session, number, session.spelling(number), None)
-            results, ended = [], RuleResult("ended", one.end_us, values=EXPIRED)
-            if folded.fold is not None:
-                results = folded.fold.advance(one.end_us)
-                ended.number = folded.fold.emitted + 1
-            folded.end(EXPIRED)
-            self.store.erase(folded)
-            self.store.changed(folded)
-            self._push(session, number, [*results, ended])
+            self.end(one.session, one.number, EXPIRED, one.end_us)
         return due
+
+    def end(self, session: Session, number: int, failure: dict[str, Any], at_us: int | None = None) -> None:
+        """Send an "ended" result with this payload, unless the subscription has ended. Timers fire up to `at_us`."""
+        folded = session.folds.get(number)
+        if folded is not None and folded.fold is None:
+            return
+        # A subscription without a rule gets one that has ended, which discards the matches that are in flight.
+        folded = folded or self.begin(session, number, session.spelling(number), None)
+        results, ended = [], RuleResult("ended", at_us or self._clock.time_us, values=failure)
+        if folded.fold is not None:
+            results = [] if at_us is None or _is_behind(folded) else folded.fold.advance(at_us)
+            ended.number = folded.fold.emitted + 1
+        folded.end(failure)
+        self.store.erase(folded)
+        self.store.changed(folded)
+        self._push(session, number, [*results, ended])
 
     def retire_for_client(self, session: Session, frame: Define, number: int) -> int:
         """Handle a client's request to delete a device's state from one of its rules.
@@ -404,6 +424,55 @@ class Folds:
         if last:
             folded.awaits_valid = False
             self.take_all(folded, folded.backlog.take())
+
+    def take_past(self, session: Session, replay: Replay, chunk: Chunk) -> None:
+        """Feed notifications to the rule of a subscription with `since`. The rule's clock follows their times."""
+        folded = session.folds[replay.number]
+        results: list[RuleResult] = []
+        for run, sequence, payload in zip(
+            columns.unpack(UINT32, chunk.run),
+            columns.unpack(UINT64, chunk.sequence),
+            columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
+            strict=True,
+        ):
+            publisher, instance, time_us = chunk.runs[run]
+            results += self._advance_past(folded, replay, time_us - self._grace_us)
+            arrival = Arrival(publisher, instance, sequence, time_us, payload)
+            results += self._take(folded, arrival, _attributes.decode(payload), is_retained=True)
+        self._push_past(folded, replay, results)
+
+    def reach_cut(self, session: Session, replay: Replay, time_us: int, *, is_over: bool) -> None:
+        """Advance the rule, if any, of a subscription that has received everything up to this time.
+
+        At the end of its past, a rule with `warm` emits its state.
+        """
+        folded = session.folds.get(replay.number)
+        if folded is None or folded.fold is None:
+            return
+        results = (
+            folded.fold.advance(time_us) if is_over else self._advance_past(folded, replay, time_us - self._grace_us)
+        )
+        self._push_past(folded, replay, results)
+        if replay.past.is_warm and not replay.cursor.is_caught_up and (state := folded.fold.current()):
+            self._push(session, replay.number, state, initial=True)
+
+    def _advance_past(self, folded: FoldedSubscription[Session], replay: Replay, clock_us: int) -> list[RuleResult]:
+        if replay.cursor.is_caught_up:
+            clock_us = min(clock_us, self._clock_us)  # the rules' clock waits for retransmissions after a recovery
+        return folded.fold.advance(clock_us) if folded.fold is not None and folded.fold.due_us <= clock_us else []
+
+    def _push_past(self, folded: FoldedSubscription[Session], replay: Replay, results: list[RuleResult]) -> None:
+        self.store.changed(folded)
+        self.schedule(folded)
+        is_past = not replay.cursor.is_caught_up
+        if is_past and replay.past.is_warm and results:
+            first, results = results[0].number, [one for one in results if one.what == "ended"]
+            if folded.fold is not None:
+                folded.fold.emitted = first - 1  # result numbers have no gaps
+            for one in results:
+                one.number = first
+        if results:
+            self._push(folded.session, folded.number, results, initial=is_past)
 
     def _take_retained(self, folded: FoldedSubscription[Session]) -> None:
         arrivals = folded.retained.take()
@@ -507,6 +576,8 @@ class Folds:
             return  # the step counts as part of the outage
         for folded in self._running():
             assert folded.fold is not None, "it is running"
+            if _is_in_past(folded):
+                continue
             folded.fold.step(step_us, stalled_us)
             self.store.changed(folded)
             self.schedule(folded)
@@ -534,6 +605,8 @@ class Folds:
                 continue
             folded.due_us = None
             seen.append(folded)
+            if _is_behind(folded):
+                continue
             if (
                 not (folded.awaits_valid or folded.awaits_state or folded.session.is_frozen)
                 and folded.session.is_within_limit
@@ -553,7 +626,7 @@ class Folds:
         self.store.listens(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self._grace_us
         for folded in self._running():
-            if folded.fold is not None and folded.recorder is not None:
+            if folded.fold is not None and folded.recorder is not None and not _is_in_past(folded):
                 folded.fold.pause(begin_us, self._clock.time_us)
                 folded.recorder.drop_steps()
                 self.store.changed(folded)

@@ -27,6 +27,7 @@ from cluster.language.normalise import Work
 from cluster.language.text import template_of_text
 from cluster.language.tree import Tree
 from cluster.messages import Definition
+from cluster.past import age_us, split_past
 from cluster.users.permission import Permission
 from cluster.wire.frames import Define
 
@@ -128,6 +129,8 @@ class DefinitionTask(NamedTuple):
             if frame.action in ("define", "replace"):
                 limits = permission.filter_limits(limits)
                 definition = read_definition(frame.name, frame.filter, frame.of, limits)
+                if (past := split_past(definition.past)[1]) is not None:
+                    permission.check_past(age_us(past.since))
                 check_subscription(replace(definition, receives=permission.receives), limits)
         except (FilterError, RefusedError) as error:
             return ParsedDefinition(Work.merges - before, error)

@@ -16,6 +16,7 @@ from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import AskedSubscription, Refusal, Session
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.state.clock import Clock
@@ -87,7 +88,10 @@ class SubscriptionIntake:
         folds: Folds,
         contexts: ContextSwitching,
         filter_parsing: FilterParsing,
+        replays: Replays,
     ) -> None:
+        self._replays = replays
+        replays.is_matched, replays.withdraw = self._is_matched, self._withdraw
         self._limits = config.client_limits
         self._table = table
         self._out = out
@@ -130,7 +134,9 @@ class SubscriptionIntake:
         try:
             self._check_count(session, frame.number)
             _check_initial(session, frame)
-            accepted = self._accept(session, frame, job.take())
+            parsed = job.take()
+            accepted = self._accept(session, frame, parsed)
+            replay = self._replays.check(session, frame, parsed)
             self._check_quota(session, frame.number, len(accepted.normal_form))
         except RefusedError as error:
             self._refuse(session, frame.request, error)
@@ -139,6 +145,7 @@ class SubscriptionIntake:
             self._refuse(session, frame.request, error)
             self._counters["refused_receive"] += isinstance(error, FilterNotPermittedError)
             return cost + MERGE_US * (Work.merges - merges)
+        self._replays.open(session, frame, replay)
         self._open(session, frame, accepted)
         if accepted.hint:
             self._changes.in_flight[session.subscriptions.held[frame.number].change].warning = accepted.hint
@@ -255,6 +262,7 @@ class SubscriptionIntake:
             self._out.write(session, frames.Done(frame.request))
             return
         subscriptions.asked.pop(frame.number, None)
+        self._replays.close(session, frame.number)
         self._folds.lifetimes.close(session, frame.number)
         initial = subscriptions.serving.get(frame.number)
         if initial is not None:
@@ -266,6 +274,19 @@ class SubscriptionIntake:
             del subscriptions.serving[frame.number]
         self._send_change(session, frame.request, frame.number, None)
         del subscriptions.held[frame.number]  # last, because `Changes.create` reads the filter's size from this entry
+
+    def _is_matched(self, session: Session, number: int) -> bool:
+        """Return whether the matchers have an open subscription's current filter."""
+        is_pending = session.subscriptions.held[number].change in self._changes.in_flight
+        return not is_pending and not self._durable_sessions.awaits(session)
+
+    def _withdraw(self, session: Session, number: int, refusal: frames.Refused) -> bool:
+        """Close a new subscription, and then refuse its request. Return False if its session must not change now."""
+        if session.durable is not None and self._client_departure.session_sender.underway:
+            return False
+        self.unsubscribe(session, frames.Unsubscribe(refusal.request, number))
+        self._changes.in_flight[session.subscriptions.closing[number]].refusal = refusal
+        return True
 
     def end_expired(self) -> None:
         """Stop matching for the subscriptions whose lifetime has just ended."""
@@ -305,19 +326,24 @@ class SubscriptionIntake:
                 del subscriptions.closing[closed]
             if closed is not None and closed not in subscriptions.held:
                 subscriptions.live[closed] = False
+                self._replays.discard(session, closed)
                 self._folds.close(session, closed)
                 self._contexts.close(session, closed)
                 # Only now: until the matchers confirm, retained publications could still arrive as live duplicates.
                 subscriptions.initials.pop(closed, None)
                 subscriptions.closed_any = subscriptions.closed_now = True
                 self._table.touched[change.session] = session
-            done = frames.Done(change.request, change.warning)
+            done = change.refusal or frames.Done(change.request, change.warning)
+            number = change.message.subscription & SUBSCRIPTION_MASK
+            is_current = closed is None and change.connection in (None, session.connection)
+            if is_current and isinstance(done, frames.Done) and self._replays.holds(session, number, done):
+                continue
             if session.durable is None:
                 self._drop_reports.send(session)  # report earlier drops under the previous policy
                 self._out.write(session, done)
             elif change.connection == session.connection:
                 self._journal.when(change.journal_batch, partial(self._done, session, change.connection, done))
-            initial = subscriptions.serving.get(change.message.subscription & SUBSCRIPTION_MASK)
+            initial = subscriptions.serving.get(number)
             if initial is not None and not initial.asking:
                 self._validity.ask(change.session, initial)
         self._changes.report_if_rebuilt()
@@ -333,7 +359,7 @@ class SubscriptionIntake:
                 if not initial.asking and held is not None and held.change not in self._changes.in_flight:
                     self._validity.ask(number, initial)
 
-    def _done(self, session: Session, connection: int | None, done: frames.Done) -> None:
+    def _done(self, session: Session, connection: int | None, done: frames.Done | frames.Refused) -> None:
         if connection == session.connection:
             self._out.write(session, done)
 

@@ -195,6 +195,7 @@ class RunningConditions:
             expires_s=self._config.durable.expires_s_max,
             max_deliver=MAX_DELIVER,
             durable_folds=True,
+            past=True,
         )
         try:
             self._login.enter(connection, hello)

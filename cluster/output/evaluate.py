@@ -188,7 +188,7 @@ class _Batch:
         at = {column: entries.of(name) for column, entries in all_of.items()}
         numbers, integers, strings, flags = (all_of[column] for column in COLUMNS[:4])
         taken = strings.values.take(pa.array(at["strings"] + strings.begin)).dictionary_encode()
-        halves = _halves(integers.values)[at["integers"] + integers.begin]
+        pairs = halves(integers.values)[at["integers"] + integers.begin]
         present = np.zeros(self.batch.num_rows, np.bool_)
         rows = {}
         for column, entries in all_of.items():
@@ -198,8 +198,8 @@ class _Batch:
             floats=rows["numbers"],
             float_values=numbers.values.to_numpy(zero_copy_only=False)[at["numbers"] + numbers.begin],
             integers=rows["integers"],
-            negative=halves[:, 1] != 0,
-            low=np.ascontiguousarray(halves[:, 0]),
+            negative=pairs[:, 1] != 0,
+            low=np.ascontiguousarray(pairs[:, 0]),
             strings=rows["strings"],
             string_codes=taken.indices.to_numpy(zero_copy_only=False).astype(np.int64),
             string_values=taken.dictionary.to_pylist(),
@@ -230,7 +230,7 @@ def _entries_of(column: Any) -> _Entries:
     )
 
 
-def _halves(decimals: Any) -> npt.NDArray[np.uint64]:
+def halves(decimals: Any) -> npt.NDArray[np.uint64]:
     """Return 128-bit decimals of scale 0 as (low, high) pairs."""
     count = len(decimals)
     if not count:

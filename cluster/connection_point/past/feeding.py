@@ -1,0 +1,119 @@
+"""Passes the notifications of a subscription with `since` to its rule, its durable queue or its client.
+
+They are passed on only while there is space for them, so they are never dropped and never delay a publisher. In an
+ordinary session they bypass the queue, and travel in frames of their own: the client must not mistake them for
+duplicates of the later publications that its other subscriptions have received.
+"""
+
+from __future__ import annotations
+
+import msgspec
+import numpy as np
+
+from cluster.config import Flow
+from cluster.connection_point.delivery.queue.chunk import Chunk, joined
+from cluster.connection_point.past.replay import NEVER_US, Buffer, Replay
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.conditions.audience import addressed
+from cluster.connection_point.rules.folds import NOTHING, Folds
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.wire import columns
+from cluster.wire.frames import NotifyPast
+
+DIRECT_COST, QUEUE_COST, RULE_COST = 1, 4, 8
+"""The approximate processing time of one notification, in microseconds, for each of the three destinations."""
+
+
+class Feeding:
+    """Moves notifications from a subscription's buffers into its session."""
+
+    def __init__(
+        self, flow: Flow, table: ClientTable, out: Output, counters: Counters, folds: Folds, size: int
+    ) -> None:
+        self._flow = flow
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._folds = folds
+        self._size = size
+        """The bytes above which a batch is not extended."""
+
+    def space(self, session: Session, replay: Replay) -> int:
+        """Return how many notifications the session accepts now."""
+        if session.durable is not None:
+            return session.durable.space(replay.number)
+        outbox = session.outbox
+        if session.is_frozen or session.connection is None:
+            return 0
+        if replay.number in session.folds:
+            is_full = 2 * outbox.queued_bytes >= self._flow.queue_bytes
+            return 0 if is_full else (self._flow.queue_messages + 1) // 2 - outbox.queued
+        is_full = self._table.connections[session.connection].full_ms is not None
+        return 0 if is_full or outbox.queued or session.subscriptions.serving else outbox.flight.credit
+
+    def feed(self, session: Session, replay: Replay, buffer: Buffer, space: int, budget_us: int) -> int:
+        """Deliver notifications from the front of a buffer, up to its next checkpoint. Return the cost in µs."""
+        has_rule = replay.number in session.folds
+        cost_us = RULE_COST if has_rule else DIRECT_COST if session.durable is None else QUEUE_COST
+        taken = _take(buffer, min(space, budget_us // cost_us + 1), self._size)
+        chunk = _new_of(replay, taken)
+        replay.save(chunk)
+        if session.guard is not None and len(chunk):
+            chunk = session.guard.admitted(chunk)
+        if len(chunk):
+            chunk = addressed(session, chunk)
+        if len(chunk):
+            self._counters["past_read"] += len(chunk) * (not replay.is_live)
+            self._deliver(session, replay, chunk)
+        return cost_us * len(taken)
+
+    def _deliver(self, session: Session, replay: Replay, chunk: Chunk) -> None:
+        if replay.number in session.folds:
+            self._folds.take_past(session, replay, chunk)
+        elif session.durable is not None:
+            # MQTT would show the flag as the retain flag.
+            session.durable.push(chunk, given=not replay.cursor.is_caught_up and session.durable.mqtt is None)
+        else:
+            self._counters["notifications"] += len(chunk)
+            session.outbox.flight.add(len(chunk), chunk.size)
+            self._out.write(session, chunk.frame() if self._is_mqtt(session) else _frame(replay, chunk, b""))
+
+    def send_cursor(self, session: Session, replay: Replay) -> None:
+        """Send the cursor to a client that resumes the subscription itself after a lost connection."""
+        if session.durable is None and not self._is_mqtt(session) and replay.number not in session.folds:
+            self._out.write(session, _frame(replay, NOTHING, msgspec.msgpack.encode(replay.cursor)))
+
+    def _is_mqtt(self, session: Session) -> bool:
+        return session.connection is not None and self._table.connections[session.connection].is_mqtt
+
+
+def _frame(replay: Replay, chunk: Chunk, cursor: bytes) -> NotifyPast:
+    return NotifyPast(replay.number, chunk.frame(), not replay.cursor.is_caught_up, cursor)
+
+
+def _take(buffer: Buffer, count: int, size: int) -> Chunk:
+    """Remove up to `count` notifications from a buffer that starts with some."""
+    chunks: list[Chunk] = []
+    while count and buffer.items and isinstance(chunk := buffer.items[0], Chunk):
+        if chunks and chunk.size > size:
+            break
+        buffer.pop()
+        if len(chunk) > count:
+            buffer.put_back(chunk.select(np.arange(count, len(chunk))))
+            chunk = chunk.select(np.arange(count))
+        chunks.append(chunk)
+        count, size = count - len(chunk), size - chunk.size
+    return joined(chunks)
+
+
+def _new_of(replay: Replay, chunk: Chunk) -> Chunk:
+    """Advance the marks, and remove the notifications that were delivered earlier or are after `before`."""
+    of_run = [chunk.runs[run] for run in columns.unpack(columns.UINT32, chunk.run)]
+    skipped = replay.marks.take(of_run, columns.unpack(columns.UINT64, chunk.sequence))
+    if replay.is_live and replay.cursor.before_us != NEVER_US:
+        skipped.update(place for place, run in enumerate(of_run) if run[2] >= replay.cursor.before_us)
+    if not skipped:
+        return chunk
+    return chunk.select(np.array([place for place in range(len(chunk)) if place not in skipped], np.int64))

@@ -1,0 +1,89 @@
+"""Validates a Subscribe frame's `since` clause, and decides whether the stored past is complete enough."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.connection_point.past.replay import NEVER_US, Cursor
+from cluster.connection_point.records import Session
+from cluster.connection_point.subscribing.filter_task import ParsedSubscription
+from cluster.errors import FilterError, RefusedError
+from cluster.messages import PastRead, StoredSince
+from cluster.past import NOW, Past, moment_at, time_us
+from cluster.wire.frames import INITIAL_NONE, SHARED_POLICY, Subscribe
+
+AHEAD_US = 60_000_000
+"""How far `since` may be in the future, because the client's clock differs. Such a subscription starts now."""
+
+_cursor_of = msgspec.msgpack.Decoder(Cursor).decode
+
+
+def check_combination(past: Past, frame: Subscribe, parsed: ParsedSubscription) -> None:
+    """Raise FilterError if the subscription has a feature that cannot be applied to stored publications."""
+    conflicts = {
+        "a shared rule: define a condition instead": parsed.shared is not None,
+        "$names, whose earlier values are not stored": not parsed.normal_form,
+        "a shared subscription": frame.policy.startswith(SHARED_POLICY),
+        'initial="valid", because the past includes those publications': frame.initial != INITIAL_NONE,
+    }
+    for feature, is_used in conflicts.items():
+        if is_used:
+            raise FilterError(f"'{past.word}' cannot be combined with {feature}")
+    if past.is_warm and parsed.rule is None:
+        raise FilterError("'warm' needs a rule; use 'since' to receive the stored publications")
+
+
+def first_cursor(past: Past, now_us: int, cluster: str) -> Cursor:
+    """Return the cursor of a subscription that opens now."""
+    since_us = min(max(time_us(past.since, now_us), 0), now_us)
+    before_us = min(max(time_us(past.before, now_us), 0), NEVER_US) if past.before else NEVER_US
+    return Cursor(cluster, since_us, before_us, since_us)
+
+
+def checked_cursor(session: Session, past: Past, resume: bytes, now_us: int, cluster: str) -> Cursor:
+    """Return the cursor at which a client may start, or resume. Raises FilterError or RefusedError."""
+    if not resume:
+        cursor = first_cursor(past, now_us, cluster)
+        if time_us(past.since, now_us) > now_us + AHEAD_US:
+            raise FilterError(f"'{past.word} {past.since}' is in the future; the broker's time is {moment_at(now_us)}")
+        if cursor.before_us < cursor.since_us:
+            raise FilterError(f"'before {past.before}' is earlier than '{past.word} {past.since}'")
+        if past.since != NOW or session.durable is None:  # a durable queue would hold the same publications
+            session.permission.check_past(now_us - cursor.since_us)
+        return cursor
+    try:
+        cursor = _cursor_of(resume)
+    except msgspec.DecodeError as error:
+        raise RefusedError(f"the position to resume at is invalid: {error}", code="malformed") from None
+    session.permission.check_past(now_us - cursor.time_us)
+    if cursor.cluster != cluster:
+        cursor = replace(cursor, cluster=cluster, since_us=cursor.time_us, offsets={})
+    return replace(cursor, since_us=max(cursor.since_us, now_us - session.permission.past_us))
+
+
+def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
+    """Return the end and the cause of the latest gap in the rows that remain to be read, or (0, "")."""
+    gaps = [(read.gone_us, "earlier rows have been deleted by retention, or are damaged")]
+    if read.lost_us >= cursor.time_us:
+        gaps.append((read.lost_us, "rows were lost to a full disk or a damaged file"))
+    end_us, cause = max(gaps)
+    return (end_us, cause) if end_us > cursor.missing_us else (0, "")
+
+
+def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, now_us: int) -> tuple[int, str]:
+    """Return the end and the cause of a time after the cursor in which not all publications were stored, or (0, "")."""
+    if stored is None:
+        return now_us, "without the setting output.all, only publications that matched a subscription are stored"
+    if stored.time_us <= cursor.time_us:
+        return 0, ""
+    if not stored.is_creation:
+        return stored.time_us, "the cluster did not store every publication in this output.path earlier"
+    if 0 < read.oldest_us < stored.time_us:
+        return stored.time_us, "earlier rows are from a cluster whose state was discarded"
+    return 0, ""
+
+
+def incomplete(end_us: int, cause: str) -> str:
+    """Describe a gap that ends at `end_us`, with a time that can be used for `since`."""
+    return f"the stored past is complete only since {moment_at(end_us - end_us % 1000 + 1000)}: {cause}"

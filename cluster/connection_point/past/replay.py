@@ -1,0 +1,194 @@
+"""The state of one subscription that reads the matched output, and its stored form.
+
+A durable session stores the position among the subscription's rule records, as a snapshot followed by the marks that
+each write has changed. A new snapshot replaces them when they have grown to several times its size.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.journal import Journal, SaveFold, Write
+from cluster.messages import Offsets
+from cluster.past import Past
+from cluster.wire.frames import Done
+from cluster.wire.sequences import Key, Watermarks
+
+RECORD_KEY = b"@"
+MARKS_KEPT = 100_000
+"""Maximum number of publishers whose last delivered sequence number a subscription tracks."""
+SNAPSHOT_SLACK = 256
+"""The position is rewritten once its changes list four times as many marks as it has, plus this number."""
+NEVER_US = 1 << 56
+
+_Bounded = Annotated[int, msgspec.Meta(ge=0, le=NEVER_US)]
+
+
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    """How far a subscription has read. Times are in microseconds since 1970."""
+
+    cluster: str
+    since_us: _Bounded
+    before_us: _Bounded
+    time_us: _Bounded
+    """Approximately when the rows at `offsets` were written."""
+    offsets: Annotated[dict[_Bounded, _Bounded], msgspec.Meta(max_length=4096)] = {}
+    missing_us: _Bounded = 0
+    """The end of the latest gap in the output that the subscription has skipped."""
+    is_caught_up: bool = False
+    """Whether the subscription has read up to its first cut, so that its past is over."""
+
+
+class Checkpoint(NamedTuple):
+    """A cursor that takes effect once the notifications before it have been delivered."""
+
+    cursor: Cursor
+    is_cut: bool
+
+
+class Buffer:
+    """A queue of notifications and checkpoints, which knows its size."""
+
+    def __init__(self) -> None:
+        self.items: deque[Chunk | Checkpoint] = deque()
+        self.count = self.size = 0
+
+    def append(self, item: Chunk | Checkpoint) -> None:
+        self.items.append(item)
+        self._account(item, 1)
+
+    def put_back(self, item: Chunk) -> None:
+        self.items.appendleft(item)
+        self._account(item, 1)
+
+    def pop(self) -> Chunk | Checkpoint:
+        item = self.items.popleft()
+        self._account(item, -1)
+        return item
+
+    def _account(self, item: Chunk | Checkpoint, sign: int) -> None:
+        count, size = (len(item), item.size) if isinstance(item, Chunk) else (1, 0)
+        self.count += sign * count
+        self.size += sign * size
+
+
+class SavedPosition(msgspec.Struct, array_like=True):
+    """A subscription's position, with all of its marks or only the changed ones."""
+
+    cursor: Cursor
+    marks: list[tuple[str, int, int]]
+    gaps: int
+    failure: dict[str, Any] | None
+
+
+@dataclass(slots=True, eq=False)
+class Replay:
+    """One subscription with `since` or `warm`."""
+
+    number: int
+    past: Past
+    cursor: Cursor
+    journal: Journal | None
+    """None unless the session is durable."""
+    session: int
+    needs_all: bool
+    """Whether the first read covers a time at which the subscription was not open, so that it needs `output.all`."""
+    opened_ms: int
+    marks: Watermarks = field(default_factory=lambda: Watermarks(MARKS_KEPT))
+    is_accepted: bool = False
+    """Whether the first read has shown that the past is complete enough."""
+    asked_on: int | None = None
+    """The connection whose Subscribe frame is answered only once the subscription is accepted."""
+    reply: Done | None = None
+    """That answer, once the matchers have confirmed the subscription."""
+    gaps: int = 0
+    """The number of skipped gaps that have not been reported to the client."""
+    failure: dict[str, Any] | None = None
+    """The payload of the `ended` result, once the subscription has ended."""
+    error: str = ""
+    """Why the latest read has failed."""
+
+    backlog: Buffer | None = None
+    """The live notifications since the latest cut was requested; None if some of them were discarded."""
+    is_live: bool = False
+    is_cutting: bool = False
+    cut_ms: int = 0
+    """When the subscription last took part in a cut."""
+    end: Offsets | None = None
+    """The cut up to which the subscription is reading."""
+    end_us: int = 0
+    ahead: Cursor | None = None
+    """Where the next read starts; None once the reads have reached `end`."""
+    read_ms: int | None = 0
+    """The earliest time for the next read; None while a read is in flight."""
+    rows: Buffer = field(default_factory=Buffer)
+    """What has been read and not yet delivered."""
+
+    _changed: dict[Key, None] = field(default_factory=dict)
+    _parts: int = 0
+    _listed: int = 0
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether earlier publications remain to be delivered, so that a rule's timers must wait."""
+        return not self.is_live or self.backlog is None or bool(self.backlog.items)
+
+    def interrupt(self) -> None:
+        """Discard the live notifications. The subscription will read them from the output instead."""
+        if self.is_live:
+            self.is_live = self.is_cutting = False
+        self.backlog = None
+
+    # Persistence ------------------------------------------------------------------------------------------------------
+
+    def save(self, chunk: Chunk | None = None) -> None:
+        """Write the position with the journal's current batch, including the marks of the publishers in `chunk`."""
+        if self.journal is not None and self.is_accepted:
+            if chunk is not None:
+                self._changed.update({run[:2]: None for run in chunk.runs})
+            self.journal.changed(self)
+
+    def save_again(self) -> None:
+        """Write the whole position, because the subscription's records were deleted or are elsewhere."""
+        self._parts = 0
+        self.save()
+
+    def erase(self) -> None:
+        """Release the buffers, and delete the stored position, because the subscription is closed."""
+        self.interrupt()
+        self.rows, self.failure = Buffer(), {}
+        journal, self.journal = self.journal, None
+        if journal is not None and self.is_accepted:
+            journal.gone(self)
+            journal.write(SaveFold(self.session, self.number, [RECORD_KEY], []))
+
+    def position(self) -> SavedPosition:
+        marks = [(*key, sequence) for key, sequence in self.marks.items()]
+        return SavedPosition(self.cursor, marks, self.gaps, self.failure)
+
+    def resume(self, saved: SavedPosition) -> None:
+        """Apply a stored position, or a later change to it."""
+        self.cursor, self.gaps, self.failure, self.is_accepted = saved.cursor, saved.gaps, saved.failure, True
+        for publisher, instance, sequence in saved.marks:
+            self.marks.raise_to((publisher, instance), sequence)
+
+    def gather(self) -> tuple[list[Write], None]:
+        changed, self._changed = self._changed, {}
+        self._listed += 1 + len(changed)
+        if self._parts and self._listed <= 4 * len(self.marks) + SNAPSHOT_SLACK:
+            marks = [(*key, self.marks.upto(key)) for key in changed]
+            removed, saved = [], SavedPosition(self.cursor, marks, self.gaps, self.failure)
+        else:
+            self._parts = self._listed = 0
+            removed, saved = [RECORD_KEY], self.position()
+        record = RECORD_KEY, self._parts, msgspec.msgpack.encode(saved)
+        self._parts += 1
+        return [SaveFold(self.session, self.number, removed, [record])], None
+
+    def on_disk(self, receipt: None) -> None:
+        """Do nothing, because the session's queue holds the notifications back until they are on disk."""

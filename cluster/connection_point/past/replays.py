@@ -1,0 +1,506 @@
+"""Runs all subscriptions with `since` or `warm` of one connection point. The package's docstring has the protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+
+from cluster.config import Config
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.journal import Journal, Recovered
+from cluster.connection_point.past.cuts import CutRequests
+from cluster.connection_point.past.feeding import Feeding
+from cluster.connection_point.past.opening import (
+    check_combination,
+    checked_cursor,
+    first_cursor,
+    incomplete,
+    missing_rows,
+    unstored_time,
+)
+from cluster.connection_point.past.replay import RECORD_KEY, Buffer, Checkpoint, Cursor, Replay, SavedPosition
+from cluster.connection_point.records import Session
+from cluster.connection_point.rules.folds import NOTHING, Folds
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.subscribing.filter_task import ParsedSubscription
+from cluster.errors import FilterError, RefusedError
+from cluster.messages import Again, CutDone, Log, Offsets, PastRead, ReadPast, StoredSince
+from cluster.messages.ids import SESSION_MASK
+from cluster.past import NOW, Past, split_past
+from cluster.wire import columns, frames
+
+REPLAYS_MAX, USER_MAX = 256, 64
+"""Maximum subscriptions with `since` at one connection point: in total, and of a user whose `past` is limited."""
+CUT_MS, FIRST_CUT_MS = 1000, 50
+"""The minimum intervals between cuts, each of which ends a segment: in general, and for a new subscription."""
+CHECKPOINT_MS = 10_000
+"""How often a live subscription advances its cursor, which bounds what it must read again after an interruption."""
+ANSWER_MS = 30_000
+"""How long a new subscription waits for the matched output before it is refused."""
+RETRY_MS = 1000
+ROUND_US = 1000
+"""The processing time per round for the past of all subscriptions together, and for the backlog of each."""
+READ_AHEAD = 1024
+"""The number of buffered rows below which the next ones are read."""
+INCOMPLETE = "incomplete"
+
+_position_of = msgspec.msgpack.Decoder(SavedPosition).decode
+_positions_of = msgspec.msgpack.Decoder(dict[int, SavedPosition]).decode
+
+
+def moved_positions(session: Session) -> bytes:
+    """Serialise the positions of a migrating session's subscriptions, for `Replays.take_over`."""
+    replays = session.subscriptions.replays
+    return msgspec.msgpack.encode({number: one.position() for number, one in replays.items() if one.is_accepted})
+
+
+class Replays:
+    """Opens subscriptions with `since`, reads the matched output for them, and switches them to live notifications."""
+
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        journal: Journal,
+        folds: Folds,
+    ) -> None:
+        self._has_output = config.output.path is not None
+        self._flow = config.flow
+        self._clock = clock
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._journal = journal
+        self._folds = folds
+        self._size = min(config.client_limits.frame_bytes, config.durable.queue_bytes, config.flow.queue_bytes) // 8
+        self._feeding = Feeding(config.flow, table, out, counters, folds, self._size)
+        self._cuts = CutRequests(clock, membership, out)
+        self.stored: StoredSince | None = None
+        """Since when the cluster has stored every publication, as the coordinator reports it."""
+        self.is_matched: Callable[[Session, int], bool]
+        """Returns whether the matchers have confirmed a subscription. The subscription intake sets it."""
+        self.withdraw: Callable[[Session, int, frames.Refused], bool]
+        """Closes a subscription and refuses its request, if that is possible now. The subscription intake sets it."""
+        self._sessions: dict[Replay, Session] = {}
+        self._ready: dict[Replay, None] = {}
+        """The subscriptions that may be able to deliver something, in the order of their turns."""
+        self._reading: dict[int, Replay] = {}
+
+    def gauges(self) -> dict[str, int]:
+        running = [one for one in self._sessions if one.failure is None]
+        lag_us = max((self._clock.time_us - one.cursor.time_us for one in running if not one.is_live), default=0)
+        return {"past_subscriptions": len(running), "past_behind_ms": max(lag_us, 0) // 1000}
+
+    # Opening and closing ----------------------------------------------------------------------------------------------
+
+    def check(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> Replay | None:
+        """Validate a Subscribe frame's clause, and return the state to `open` if it starts a subscription with one.
+
+        Raises FilterError or RefusedError.
+        """
+        _, past = split_past(frame.filter)
+        former = session.subscriptions.replays.get(frame.number)
+        if past is not None:
+            check_combination(past, frame, parsed)
+        if frame.number in session.subscriptions.held:
+            if past != (None if former is None else former.past):
+                raise FilterError("an update cannot add, change or remove 'since' or 'warm': open a new subscription")
+            if former is not None and not former.is_accepted and former.asked_on == session.connection:
+                raise RefusedError(f"subscription {frame.number} is still being opened", code="busy")
+            return None
+        if past is None:
+            return None
+        if not session.knows_past:
+            raise FilterError(f"this client is too old for '{past.word}'")
+        if not self._has_output:
+            reason = (
+                f"'{past.word}' needs stored publications, and this broker has none: set output.path and output.all"
+            )
+            raise RefusedError(reason, code="no_output")
+        self._check_count(session)
+        cursor = checked_cursor(session, past, frame.resume, self._clock.time_us, self._membership.cluster)
+        replay = self._new(session, frame.number, past, cursor)
+        replay.needs_all |= bool(frame.resume)
+        return replay
+
+    def _check_count(self, session: Session) -> None:
+        user = session.permission.user
+        own = (
+            0
+            if session.permission.past == "all"
+            else sum(one.permission.user == user for one in self._sessions.values())
+        )
+        for count, limit, owner in ((len(self._sessions), REPLAYS_MAX, "connection point"), (own, USER_MAX, "user")):
+            if count >= limit:
+                reason = f"this {owner} has {limit} subscriptions with 'since' or 'warm' already"
+                raise RefusedError(reason, code="too_many", limit=limit)
+
+    def open(self, session: Session, frame: frames.Subscribe, replay: Replay | None) -> None:
+        """Register the result of `check`. The answer to a new subscription will wait for its first read."""
+        self.discard(session, frame.number)
+        if replay is not None:
+            self._add(session, replay)
+        replay = session.subscriptions.replays.get(frame.number)
+        if replay is not None and not replay.is_accepted and not frame.resume:
+            replay.asked_on, replay.reply = session.connection, None
+
+    def holds(self, session: Session, number: int, done: frames.Done) -> bool:
+        """Take the answer to a subscription that the matchers have confirmed, if it must wait for the first read."""
+        replay = session.subscriptions.replays.get(number)
+        if replay is None or replay.asked_on is None or replay.asked_on != session.connection:
+            return False
+        replay.reply = done
+        self._ready[replay] = None
+        return True
+
+    def close(self, session: Session, number: int) -> None:
+        """Stop a subscription. `discard` must follow once the matchers have removed it."""
+        replay = session.subscriptions.replays.get(number)
+        if replay is not None and self._sessions.pop(replay, None) is not None:
+            self._answer(session, replay)
+            self._ready.pop(replay, None)
+            replay.erase()
+
+    def forget(self, session: Session) -> None:
+        """Stop all subscriptions of a session that has ended."""
+        for number in session.subscriptions.replays:
+            self.close(session, number)
+
+    def discard(self, session: Session, number: int) -> None:
+        """Delete a closed subscription, whose last notifications have arrived."""
+        replays = session.subscriptions.replays
+        if number in replays and replays[number] not in self._sessions:
+            del replays[number]
+
+    def _new(self, session: Session, number: int, past: Past, cursor: Cursor) -> Replay:
+        journal = None if session.durable is None else self._journal
+        return Replay(number, past, cursor, journal, session.key & SESSION_MASK, past.since != NOW, self._clock.now_ms)
+
+    def _add(self, session: Session, replay: Replay) -> None:
+        session.subscriptions.replays[replay.number] = replay
+        self._sessions[replay] = session
+
+    # Durable sessions -------------------------------------------------------------------------------------------------
+
+    def restore(self, recovered: Recovered) -> None:
+        """Resume the subscriptions of the sessions on disk, and remove their positions from the rules' records."""
+        for saved in recovered.sessions:
+            for replay in self.open_held(self._table.sessions[saved.session]):
+                records = saved.folds.get(replay.number, [])
+                for key, _, data in records:
+                    if key == RECORD_KEY:
+                        replay.resume(_position_of(data))
+                records[:] = [record for record in records if record[0] != RECORD_KEY]
+
+    def open_held(self, session: Session) -> list[Replay]:
+        """Register the subscriptions of a durable session that is restored or migrating here, without positions."""
+        for number, held in session.as_durable.subscriptions.items():
+            _, past = split_past(held.filter)
+            if past is not None:
+                cursor = first_cursor(past, self._clock.time_us, self._membership.cluster)
+                self._add(session, self._new(session, number, past, cursor))
+        return list(session.subscriptions.replays.values())
+
+    def take_over(self, session: Session, encoded: bytes) -> None:
+        """Apply the positions that a migrated session had at its previous connection point."""
+        for number, position in _positions_of(encoded).items() if encoded else ():
+            replay = session.subscriptions.replays[number]
+            replay.resume(position)
+            replay.save_again()
+
+    # Live notifications -----------------------------------------------------------------------------------------------
+
+    def collect(self, session: Session, chunk: Chunk) -> None:
+        """Add a session's live notifications to the backlogs of its subscriptions with `since`.
+
+        Call this before deduplication: the connection point may have seen a publication that the backlog has lost.
+        """
+        numbers = columns.u32(chunk.numbers)
+        for number, replay in session.subscriptions.replays.items():
+            if replay.backlog is None:
+                continue
+            own = chunk.with_hits(numbers == number)
+            if not len(own):
+                continue
+            self._ready[replay] = None
+            backlog = replay.backlog
+            if backlog.count < self._flow.queue_messages and backlog.size < self._flow.queue_bytes:
+                backlog.append(own)
+            else:
+                self._counters["past_fallbacks"] += replay.is_live
+                replay.interrupt()
+
+    @staticmethod
+    def others(session: Session, chunk: Chunk) -> Chunk:
+        """Return the notifications for a session's other subscriptions."""
+        replays = session.subscriptions.replays
+        kept = [number not in replays for number in columns.unpack(columns.UINT32, chunk.numbers)]
+        return chunk.with_hits(np.array(kept)) if any(kept) else NOTHING
+
+    def recover(self) -> None:
+        """Return all subscriptions to the output, because notifications in flight have been discarded."""
+        self._cuts.cancel()
+        for replay in self._sessions:
+            replay.interrupt()
+            replay.is_cutting = False
+
+    # Cuts -------------------------------------------------------------------------------------------------------------
+
+    def _request_cut(self) -> None:
+        membership, now_ms = self._membership, self._clock.now_ms
+        if self._cuts.is_pending or membership.recovering or membership.view is None:
+            return
+        able = [one for one, session in self._sessions.items() if self._can_cut(session, one)]
+        due = [
+            one
+            for one in able
+            if not one.is_live or now_ms - one.cut_ms >= CHECKPOINT_MS or self._clock.time_us >= one.cursor.before_us
+        ]
+        interval_ms = CUT_MS if all(one.is_accepted for one in due) else FIRST_CUT_MS
+        if not due or now_ms - self._cuts.sent_ms < interval_ms:
+            return
+        for replay in able:
+            replay.is_cutting, replay.cut_ms = True, now_ms
+            if not replay.is_live:
+                replay.backlog = Buffer()
+        self._cuts.begin()
+
+    def _can_cut(self, session: Session, replay: Replay) -> bool:
+        if replay.end is not None or not self._is_running(session, replay):
+            return False
+        has_space = not replay.is_accepted or self._feeding.space(session, replay) > 0
+        return has_space and self.is_matched(session, replay.number)
+
+    def cut_done(self, exit_point: int, done: CutDone) -> None:
+        """Handle an exit point's answer. Once the cut is complete, its subscriptions read up to it."""
+        end = self._cuts.answered(exit_point, done)
+        if end is None:
+            return
+        for replay in [one for one in self._sessions if one.is_cutting]:
+            replay.is_cutting = False
+            self._ready[replay] = None
+            if replay.is_live and replay.backlog is not None:
+                replay.backlog.append(_at_cut(replay.cursor, end, self._cuts.time_us))
+            else:
+                replay.end, replay.end_us, replay.ahead = end, self._cuts.time_us, replay.cursor
+
+    # Reading ----------------------------------------------------------------------------------------------------------
+
+    def _read(self, session: Session, replay: Replay) -> None:
+        """Request the next rows, unless enough are buffered."""
+        cursor, end = replay.ahead, replay.end
+        if cursor is None or end is None or replay.read_ms is None or self._clock.now_ms < replay.read_ms:
+            return
+        if replay.rows.count >= READ_AHEAD or replay.rows.size >= self._size:
+            return
+        held = session.subscriptions.held[replay.number]
+        assert held.normal_form is not None, "a closed subscription"
+        if held.subscription in self._reading:
+            return  # an earlier subscription with this number is still being read for
+        if not cursor.is_caught_up and replay.past.since != NOW and not session.permission.past_us:
+            self._fail(session, replay, "permission", "permission: this user may no longer read stored publications")
+            return
+        if any(offset > end.get(slot, 0) for slot, offset in cursor.offsets.items()):
+            cursor = replace(cursor, since_us=cursor.time_us, offsets={})
+            if not self._skip(session, replay, self._clock.time_us, "the matched output has been replaced"):
+                return
+        created_us = self.stored.time_us if self.stored is not None and self.stored.is_creation else 0
+        since_us, before_us = cursor.since_us, cursor.before_us
+        replay.ahead, replay.read_ms, self._reading[held.subscription] = cursor, None, replay
+        self._out.append(
+            ReadPast(
+                held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, self._size
+            )
+        )
+
+    def was_read(self, read: PastRead) -> None:
+        """Buffer the rows that were read for a subscription, unless they reveal a gap that it does not accept."""
+        replay = self._reading.pop(read.reader)
+        session, cursor = self._sessions.get(replay), replay.ahead
+        replay.read_ms = self._clock.now_ms + RETRY_MS * bool(read.error)
+        if session is None or cursor is None or not self._is_running(session, replay):
+            return
+        if read.error and read.error != replay.error:
+            self._out.append(Log(f"the matched output cannot be read for {session.client_id!r}: {read.error}"))
+        replay.error = read.error
+        if read.offsets is None:
+            return
+        gap = missing_rows(cursor, read)
+        if replay.needs_all and not replay.is_accepted:
+            gap = max(gap, unstored_time(cursor, read, self.stored, self._clock.time_us))
+        if gap[1] and not self._skip(session, replay, *gap):
+            return
+        if not replay.is_accepted:
+            replay.is_accepted = True
+            replay.save()
+            self._feeding.send_cursor(session, replay)
+            self._answer(session, replay)
+        number = columns.pack(columns.UINT32, [replay.number])
+        for runs, run, sequence, lengths, payload in read.batches:
+            count = len(run) // 4
+            replay.rows.append(Chunk(runs, run, sequence, lengths, b"\1\0\0\0" * count, number * count, payload))
+        missing_us = max(cursor.missing_us, read.gone_us, read.lost_us)
+        cursor = replace(cursor, offsets=read.offsets, time_us=max(cursor.time_us, read.time_us), missing_us=missing_us)
+        is_last = read.offsets == replay.end
+        replay.ahead = None if is_last else cursor
+        replay.rows.append(_at_cut(cursor, read.offsets, replay.end_us) if is_last else Checkpoint(cursor, False))
+        self._ready[replay] = None
+
+    def _skip(self, session: Session, replay: Replay, end_us: int, cause: str) -> bool:
+        """Report a gap in the output, and return whether the subscription continues."""
+        reason = incomplete(end_us, cause)
+        self._counters["past_gaps"] += 1
+        if not replay.past.is_partial:
+            self._fail(session, replay, INCOMPLETE, f"{reason}; 'partial' accepts what is stored")
+            return False
+        replay.gaps += 1
+        if replay.reply is not None:
+            replay.reply = replace(replay.reply, warning=reason)
+        else:
+            self._out.append(Log(f"a subscription of {session.client_id!r} skips a gap: {reason}"))
+        return True
+
+    # Delivering -------------------------------------------------------------------------------------------------------
+
+    def step(self, *, is_rested: bool) -> None:
+        """Deliver what the sessions have space for. Stored rows are background work, which pauses between rounds."""
+        if not self._sessions:
+            return
+        for session in self._table.touched.values():
+            for replay in session.subscriptions.replays.values():
+                if replay in self._sessions:
+                    self._ready[replay] = None
+        budget_us = ROUND_US if is_rested else 0
+        for replay in list(self._ready):
+            if replay.is_live or budget_us > 0:
+                del self._ready[replay]
+                was_live = replay.is_live
+                cost_us = self._advance(self._sessions[replay], replay, ROUND_US if was_live else budget_us)
+                budget_us -= 0 if was_live else cost_us
+        if any(replay.is_live for replay in self._ready):
+            self._out.append(Again())
+        elif self._ready and is_rested:
+            self._out.append(Again(rest=True))
+
+    def _advance(self, session: Session, replay: Replay, budget_us: int) -> int:
+        """Deliver a subscription's buffered notifications, and read more. Return the cost in microseconds."""
+        cost_us = 0
+        while self._is_running(session, replay):
+            buffer = replay.backlog if replay.is_live else replay.rows
+            if buffer is None or not buffer.items or (space := self._feeding.space(session, replay)) <= 0:
+                self._read(session, replay)
+                break
+            if cost_us >= budget_us:
+                self._ready[replay] = None
+                self._read(session, replay)
+                break
+            if isinstance(item := buffer.items[0], Checkpoint):
+                buffer.pop()
+                self._reach(session, replay, item)
+            else:
+                cost_us += self._feeding.feed(session, replay, buffer, space, budget_us - cost_us)
+        return cost_us
+
+    def _reach(self, session: Session, replay: Replay, checkpoint: Checkpoint) -> None:
+        """Move the cursor. At a cut, go live if the backlog is complete, or end if `before` has passed."""
+        cursor = checkpoint.cursor
+        is_over = checkpoint.is_cut and cursor.time_us >= cursor.before_us
+        if checkpoint.is_cut:
+            self._folds.reach_cut(session, replay, cursor.before_us if is_over else cursor.time_us, is_over=is_over)
+            replay.end, replay.is_live = None, replay.backlog is not None
+        replay.cursor = cursor
+        replay.save()
+        self._feeding.send_cursor(session, replay)
+        self._report_gaps(session, replay)
+        if is_over:
+            self._end(session, replay, {"code": "expired", "reason": "the time 'before' has passed", "limit": None})
+
+    def _is_running(self, session: Session, replay: Replay) -> bool:
+        """Return whether a subscription has not ended, and its session is at home here."""
+        folded = session.folds.get(replay.number)
+        if folded is not None and folded.fold is None:
+            replay.interrupt()  # its rule has failed, or its lifetime is over
+            return False
+        return replay.failure is None and _is_home(session)
+
+    def tick(self) -> None:
+        for replay, session in list(self._sessions.items()):
+            if not _is_home(session):
+                continue
+            self._report_gaps(session, replay)
+            replay.opened_ms = replay.opened_ms or self._clock.now_ms
+            if replay.failure is not None:
+                self._folds.end(session, replay.number, replay.failure)  # it may have ended in another process
+            elif not self._is_running(session, replay):
+                self._answer(session, replay)
+            elif not self._has_output:
+                self._fail(session, replay, "no_output", "the cluster no longer has an output.path")
+            elif replay.reply and not session.is_condition and self._clock.now_ms - replay.opened_ms >= ANSWER_MS:
+                cause = replay.error or "the exit points have not committed their rows; is its storage full or down?"
+                self._fail(session, replay, "unavailable", f"the matched output cannot be read: {cause}")
+            elif replay.end is not None or replay.is_behind:
+                self._ready[replay] = None
+        if self._sessions:
+            self._cuts.tick()
+            self._request_cut()
+
+    # Answers ----------------------------------------------------------------------------------------------------------
+
+    def _report_gaps(self, session: Session, replay: Replay) -> None:
+        if replay.gaps and replay.is_accepted and session.connection is not None and session.greeting is None:
+            self._out.write(session, frames.Dropped(INCOMPLETE, replay.gaps, [(replay.number, replay.gaps)]))
+            replay.gaps = 0
+            replay.save()
+
+    def _answer(self, session: Session, replay: Replay) -> None:
+        """Send the answer that `holds` has taken. A durable session's position must be on disk first."""
+        reply, connection, replay.reply, replay.asked_on = replay.reply, replay.asked_on, None, None
+        if reply is not None and session.durable is None:
+            self._send(session, connection, reply)
+        elif reply is not None:
+            self._journal.then(partial(self._send, session, connection, reply))
+
+    def _send(self, session: Session, connection: int | None, reply: frames.Done) -> None:
+        if connection == session.connection:
+            self._out.write(session, reply)
+
+    def _fail(self, session: Session, replay: Replay, code: str, reason: str) -> None:
+        """Refuse a subscription whose client is waiting for the answer, and otherwise end it with an error."""
+        reply, replay.reply = replay.reply, None
+        if reply is not None and replay.asked_on == session.connection:
+            if self.withdraw(session, replay.number, frames.Refused(reply.request, code, reason, None, None)):
+                return
+            replay.reply = reply
+        self._out.append(Log(f"a subscription of {session.client_id!r} has ended: {reason}"))
+        replay.is_accepted = True
+        self._answer(session, replay)
+        self._end(session, replay, {"code": code, "reason": reason, "limit": None})
+
+    def _end(self, session: Session, replay: Replay, failure: dict[str, Any]) -> None:
+        replay.failure, replay.rows = failure, Buffer()
+        replay.interrupt()
+        replay.save()
+        self._folds.end(session, replay.number, failure)
+
+
+def _is_home(session: Session) -> bool:
+    durable = session.durable
+    return not session.is_frozen if durable is None else durable.arriving is None and durable.frozen_to is None
+
+
+def _at_cut(cursor: Cursor, end: Offsets, time_us: int) -> Checkpoint:
+    return Checkpoint(replace(cursor, offsets=end, time_us=max(time_us, cursor.since_us), is_caught_up=True), True)

@@ -1,0 +1,56 @@
+"""Messages with which subscriptions read the matched output.
+
+A *cut* is one offset for each exit point's log. Everything that was matched before the cut was requested is in
+committed segments below those offsets. See `cluster/connection_point/past/`.
+
+    connection point  --Cut-->         every exit point
+                      --CutBarrier-->  every matcher, which returns it behind its earlier results
+                      CutOutput        the exit point has released those results, and commits its rows
+                      --CutDone-->     connection point
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from cluster.messages.base import Message
+
+Offsets = dict[int, int]
+"""An offset in the log of each exit point, by slot. The offset of a missing slot is 0."""
+
+StoredRows = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
+"""Stored publications as the columns (runs, run, sequence, lengths, payload) of a Notify frame."""
+
+
+class Cut(Message, frozen=True, array_like=True, tag=150, gc=False):
+    """Connection point to exit points: commit everything that has been matched so far. Repeated until answered."""
+
+    epoch: int
+    number: int
+
+
+class CutBarrier(Message, frozen=True, array_like=True, tag=151, gc=False):
+    """Exit point to matcher, and back on the lane that carries the matcher's results."""
+
+    token: int
+
+
+class CutDone(Message, frozen=True, array_like=True, tag=152, gc=False):
+    """Exit point to connection point: the end of its log. The lowest exit point adds the logs without an owner."""
+
+    epoch: int
+    number: int
+    offsets: Offsets
+
+
+PastMessage = Cut | CutBarrier | CutDone
+
+
+class StoredSince(msgspec.Struct, frozen=True, array_like=True):
+    """Since when the cluster has written every publication to the matched output."""
+
+    time_us: int
+    is_creation: bool
+    """Whether the cluster was created at that time, so that it has accepted nothing earlier."""
+    path: str
+    """The setting `output.path`."""

@@ -1,0 +1,228 @@
+"""Reads the rows that match a subscription from the matched output, with each publisher's rows in order.
+
+A publisher's rows are ordered within an exit point's log, and a publisher changes its exit point only between two
+epochs. The logs are therefore merged by epoch, and within an epoch by release time, which is the order in which a live
+subscriber received them. Within a log, the segments of two days can overlap, so they are merged by offset.
+
+A request states where to continue, so any reader can serve it. Continuing an earlier scan only saves time.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, groupby
+from operator import attrgetter
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from cluster.language import decode_normal
+from cluster.language.denormalise import tree_of_normal
+from cluster.messages import PastRead, ReadPast, StoredRows
+from cluster.output.decoding import read_batches
+from cluster.output.disk import Disk
+from cluster.output.errors import OutputError
+from cluster.output.evaluate import COLUMNS, halves, true_rows
+from cluster.output.manifest import Segment
+from cluster.output.payloads import payloads_of
+from cluster.output.reader import Log
+
+SCANS_KEPT = 8
+"""The number of unfinished scans that stay open. Each holds one compressed segment and one batch per exit point."""
+SCAN_ROWS = 16_384
+"""The number of rows that are decoded and filtered at once."""
+BATCH_ROWS, BATCHES = 512, 8
+"""Maximum rows per batch, and maximum batches or decoding steps per read."""
+
+_KEPT = ["offset", "slot", "epoch", "publisher", "instance", "sequence", "time_accepted", "time_released"]
+_Keys = np.ndarray[Any, Any]
+
+
+class _ReplacedError(Exception):
+    """Compaction or retention has deleted a segment since the scan began."""
+
+
+class PastReader:
+    """Serves ReadPast instructions from one matched output."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._scans: OrderedDict[int, _Scan] = OrderedDict()
+
+    def read(self, request: ReadPast) -> PastRead:
+        """Return the next matching rows, or the reason why the output cannot be read now."""
+        scan = self._scans.pop(request.reader, None)
+        try:
+            if scan is None or scan.request != request:
+                scan = _Scan(self._disk, request)
+            read = scan.read()
+        except _ReplacedError:
+            return self.read(request)
+        except (OutputError, OSError) as error:
+            return PastRead(request.reader, error=str(error))
+        if read.offsets != request.end:
+            self._scans[request.reader] = scan
+            if len(self._scans) > SCANS_KEPT:
+                self._scans.popitem(last=False)
+        return read
+
+
+class _Scan:
+    """One pass over the logs. `request` is the request that continues it."""
+
+    def __init__(self, disk: Disk, request: ReadPast) -> None:
+        self.request = request
+        self._log = log = Log(disk)
+        log.refresh()
+        self._tree = tree_of_normal(decode_normal(request.normal_form))
+        self._gone_us = self._lost_us = 0
+        known = log.slots()
+        times = [one.time_first_us for one in log.segments()]
+        for slot, end in request.end.items():
+            if end > (known[slot].next if slot in known else 0):
+                reason = f"lacks rows that exit point {slot} has written: all machines must share output.path"
+                raise OutputError(reason, file=str(disk))
+            if slot in known:
+                manifest = log.manifest(slot)
+                self._lost_us = max(self._lost_us, manifest.lost_us)
+                times += [manifest.expired_us] * bool(manifest.expired_us)
+                if request.offsets.get(slot, 0) < manifest.first and manifest.expired_us >= request.since_us:
+                    self._gone_us = max(self._gone_us, manifest.expired_us)
+        self._oldest_us = min(times, default=0)
+        self._merged = _merged([self._of_slot(slot) for slot in sorted(request.end)], self._release_order)
+        self._rest: pa.RecordBatch | None = None
+
+    def read(self) -> PastRead:
+        request = self.request
+        offsets, batches, time_us = dict(request.offsets), [], 0
+        for _ in range(BATCHES):
+            rows = self._rest if self._rest is not None and len(self._rest) else next(self._merged, None)
+            if rows is None:
+                offsets = request.end
+                break
+            ends = _ends(rows.column("payload").slice(0, BATCH_ROWS))
+            count = max(int(np.searchsorted(ends[1:] - ends[0], request.size, "right")), 1)
+            rows, self._rest = rows.slice(0, count), rows.slice(count)
+            offsets.update(zip(rows.column("slot").to_pylist(), (_ints(rows, "offset") + 1).tolist(), strict=True))
+            time_us = int(_ints(rows, "time_released")[-1])
+            if len(matching := rows.filter(rows.column("payload").is_valid())):
+                batches.append(_columns(matching))
+        self.request = request._replace(offsets=offsets)
+        return PastRead(request.reader, tuple(batches), offsets, time_us, self._gone_us, self._lost_us, self._oldest_us)
+
+    def _release_order(self, rows: pa.RecordBatch) -> _Keys:
+        """Return ascending keys of (epoch, release time), as complex numbers, which numpy compares in that order."""
+        released = _ints(rows, "time_released")
+        epochs = _ints(rows, "epoch") + 2**40 * (released >= self.request.created_us)
+        keys: _Keys = np.maximum.accumulate(epochs + 1j * released)
+        return keys
+
+    def _of_slot(self, slot: int) -> Iterator[pa.RecordBatch]:
+        request = self.request
+        offsets = range(request.offsets.get(slot, 0), request.end[slot])
+        segments = [
+            one
+            for one in (self._log.segments(slot, offsets.start, offsets.stop) if offsets else ())
+            if one.time_last_us >= request.since_us and one.time_first_us < request.before_us
+        ]
+        for group in _overlapping(segments):
+            days = groupby(sorted(group, key=attrgetter("date", "first")), attrgetter("date"))
+            sources = [chain.from_iterable([self._of_segment(one, offsets) for one in day]) for _, day in days]
+            yield from _merged(sources, lambda rows: _ints(rows, "offset"))
+
+    def _of_segment(self, segment: Segment, offsets: range) -> Iterator[pa.RecordBatch]:
+        try:
+            for batch in read_batches(self._log.disk, segment, [*_KEPT, *COLUMNS], None, SCAN_ROWS, offsets):
+                yield self._matching(batch)
+        except FileNotFoundError:
+            self._log.refresh_slot(segment.slot)
+            if segment.path not in self._log.manifest(segment.slot).segments:
+                raise _ReplacedError from None
+            self._gone_us = max(self._gone_us, segment.time_last_us)
+        except OutputError:
+            self._gone_us = max(self._gone_us, segment.time_last_us)
+
+    def _matching(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """Return the matching rows with their payloads. The last row is kept in any case, to record the progress."""
+        accepted = _ints(batch, "time_accepted")
+        matches = (accepted >= self.request.since_us) & (accepted < self.request.before_us)
+        if self._tree is not None and matches.any():
+            matches &= true_rows(self._tree, batch)
+        is_last_wanted, matches[-1] = bool(matches[-1]), True
+        rows = batch if matches.all() else batch.filter(pa.array(matches))
+        payloads = payloads_of(rows)
+        if not is_last_wanted:
+            payloads = pa.concat_arrays([payloads.slice(0, len(rows) - 1), pa.nulls(1, pa.binary())])
+        return rows.select(_KEPT).append_column("payload", payloads)
+
+
+def _overlapping(segments: Iterable[Segment]) -> list[list[Segment]]:
+    """Group segments, which are sorted by their first offset, so that the offsets of different groups do not mix."""
+    groups: list[list[Segment]] = []
+    last = -1
+    for one in segments:
+        if one.first > last:
+            groups.append([])
+        groups[-1].append(one)
+        last = max(last, one.last)
+    return groups
+
+
+def _merged(
+    sources: Iterable[Iterator[pa.RecordBatch]], keys_of: Callable[[pa.RecordBatch], _Keys]
+) -> Iterator[pa.RecordBatch]:
+    """Merge sources of non-empty batches by key, and keep each source's own order. Keys ascend within a batch."""
+    heads: dict[Iterator[pa.RecordBatch], tuple[pa.RecordBatch, _Keys]] = {}
+    drained = list(sources)
+    while True:
+        for source in drained:
+            if (batch := next(source, None)) is not None:
+                heads[source] = batch, keys_of(batch)
+        if not heads:
+            return
+        bound = np.sort([keys[-1] for _, keys in heads.values()])[0]
+        parts, drained = [], []
+        for source, (batch, keys) in list(heads.items()):
+            count = int(np.searchsorted(keys, bound, "right"))
+            parts.append((batch.slice(0, count), keys[:count]))
+            heads[source] = batch.slice(count), keys[count:]
+            if count == len(keys):
+                del heads[source]
+                drained.append(source)
+        if len(parts) == 1:
+            yield parts[0][0]
+        else:
+            order = np.argsort(np.concatenate([keys for _, keys in parts]), kind="stable")
+            table = pa.Table.from_batches([batch for batch, _ in parts])
+            yield from table.take(pa.array(order)).combine_chunks().to_batches()
+
+
+def _ints(rows: pa.RecordBatch, name: str) -> np.ndarray[Any, Any]:
+    values: np.ndarray[Any, Any] = rows.column(name).view(pa.int64()).to_numpy()
+    return values
+
+
+def _ends(payloads: pa.BinaryArray) -> np.ndarray[Any, Any]:
+    """Return the position of each value in the array's data, and that of the end."""
+    return np.frombuffer(payloads.buffers()[1], np.int32, len(payloads) + 1, 4 * payloads.offset)
+
+
+def _columns(rows: pa.RecordBatch) -> StoredRows:
+    """Convert rows to the columns of a Notify frame."""
+    publishers = rows.column("publisher").dictionary_encode()
+    origins = publishers.indices.to_numpy(), halves(rows.column("instance"))[:, 0], _ints(rows, "time_accepted")
+    is_new = np.ones(len(rows), np.bool_)
+    is_new[1:] = np.logical_or.reduce([column[1:] != column[:-1] for column in origins])
+    codes, instances, times = (column[is_new].tolist() for column in origins)
+    runs = list(zip(map(publishers.dictionary.to_pylist().__getitem__, codes), instances, times, strict=True))
+    payloads = rows.column("payload")
+    ends = _ends(payloads)
+    return (
+        runs,
+        (is_new.cumsum() - 1).astype("<u4").tobytes(),
+        _ints(rows, "sequence").tobytes(),
+        np.diff(ends).astype("<u4").tobytes(),
+        payloads.buffers()[2][int(ends[0]) : int(ends[-1])].to_pybytes(),
+    )

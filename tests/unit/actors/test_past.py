@@ -1,0 +1,110 @@
+"""Subscriptions with `since` on a real broker: Parquet files, the reading process, sockets, users and restarts."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+
+import aiomqtt
+import pytest
+
+from cluster import connect
+from cluster.errors import FilterError, RefusedError
+from tests.edge_broker import edge_broker, write_users
+from tests.unit.conversation import conversation
+
+STORED = {"path": "output", "all": True}
+
+
+async def numbers(subscription, count):
+    return [(await anext(subscription)).attributes["n"] for _ in range(count)]
+
+
+def crash(broker, layer):
+    next(shell for (peer, _), shell in broker.supervisor.shells.items() if peer.layer == layer).act(lambda: 1 / 0)
+
+
+@conversation
+async def test_the_past_then_live_through_scaling_crashes_and_mqtt(tmp_path):
+    stored = edge_broker(tmp_path, output=STORED, layers={"exit_points": 2})
+    async with stored as broker, connect(broker.url) as client, connect(broker.url) as sensor:
+        await sensor.publish_many({"n": n, "topic": "t/1"} for n in range(600))
+        await broker.admin.scale(exit_points=1)
+        await sensor.publish_many({"n": n, "topic": "t/1"} for n in range(600, 1200))
+        subscription = await client.subscribe("n >= 100", since="1h")
+        assert [one.attributes["n"] for one in await subscription.caught_up()] == list(range(100, 1200))
+        for n, layer in enumerate(("exit_point", "connection_point"), 1200):
+            crash(broker, layer)
+            await sensor.publish({"n": n})
+            live = await anext(subscription)
+            assert (live.attributes["n"], live.initial) == (n, False)
+
+        ended = await client.subscribe("n > 1197", since="1h", before="now")
+        assert [(one.attributes["n"], one.initial) async for one in ended] == [(n, True) for n in range(1198, 1202)]
+        warm = await client.subscribe("n < 4", show="sum(n) as total", within="1h", warm="1h")
+        await sensor.publish({"n": 1})
+        report = await anext(warm)
+        assert (report.attributes["total"], report.number) == (7, 1)
+
+        async with aiomqtt.Client("127.0.0.1", broker.mqtt_port) as device:
+            await device.subscribe("where/n > 1198 since 1h/t/#", qos=1)
+            await device.publish("t/2", b'{"n": 5000}', qos=1)
+            messages = [await anext(device.messages) for _ in range(2)]
+            assert [json.loads(one.payload) for one in messages] == [{"n": 1199}, {"n": 5000}]
+
+
+@conversation
+async def test_a_durable_session_outlasts_its_queue_and_a_restart_without_output_all(tmp_path):
+    settings = {"output": {"path": "output"}, "durable": {"queue_messages": 20}, "flow": {"queue_messages": 20}}
+    write_users(tmp_path, ana={"receive": "all", "publish": "all"})
+    login = {"user": "ana", "password": "ana"}
+    async with edge_broker(tmp_path, **settings) as broker:
+        async with connect(broker.url, client_id="ana/sink", durable=True, **login) as sink:
+            await sink.subscribe("exists n", since="now")
+        async with connect(broker.url, **login) as sensor:
+            for first in range(0, 300, 30):
+                await sensor.publish_many({"n": n} for n in range(first, first + 30))
+    restarted = edge_broker(tmp_path, **settings)
+    async with restarted as broker, connect(broker.url, client_id="ana/sink", durable=True, **login) as sink:
+        subscription = await sink.subscribe("exists n", since="now")
+        assert await numbers(subscription, 300) == list(range(300))
+        await sink.publish({"n": 300})
+        assert await numbers(subscription, 1) == [300]
+        assert not sink.dropped
+
+
+@conversation
+async def test_an_incomplete_past_is_refused_with_the_earliest_complete_time(tmp_path):
+    write_users(tmp_path, ana={"receive": "n < 3", "publish": "all", "past": "1h"}, bo={"receive": "all"})
+    login = {"user": "ana", "password": "ana"}
+    async with edge_broker(tmp_path) as broker, connect(broker.url, **login) as client:
+        await client.publish({"n": 0})
+        with pytest.raises(RefusedError, match=r"set output\.path"):
+            await client.subscribe(since="1h")
+    async with edge_broker(tmp_path, output=STORED) as broker, connect(broker.url, **login) as client:
+        await asyncio.sleep(0.001)  # the named time is rounded up to a millisecond
+        await client.publish_many({"n": n} for n in range(1, 5))
+        with pytest.raises(RefusedError, match="did not store every publication") as refusal:
+            await client.subscribe(since="1h")
+        assert refusal.value.code == "incomplete"
+        for past in ({"since": re.search(r"since (\S+Z)", refusal.value.reason)[1]}, {"since": "1h", "partial": True}):
+            subscription = await client.subscribe(before="now", **past)
+            assert [one.attributes["n"] async for one in subscription] == [1, 2]
+        assert client.dropped == {"incomplete": 1}
+
+        with pytest.raises(RefusedError, match="only the stored publications of the last 1h"):
+            await client.subscribe(since="2h")
+        async with connect(broker.url, user="bo", password="bo") as other:
+            with pytest.raises(RefusedError, match="reads no stored publications"):
+                await other.subscribe(since="1s")
+        for filter, keywords, reason in (
+            ("n > $limit", {}, "names"),
+            ("true", {"initial": "valid"}, "initial"),
+            ("true", {"silent": "1m", "per": "n", "shared": True}, "shared rule"),
+            ("true", {"before": "1h"}, "is earlier than"),
+            ("true", {"since": "2999-01-01"}, "in the future"),
+            ("true", {"since": None, "warm": "1m"}, "needs a rule"),
+        ):
+            with pytest.raises(FilterError, match=reason):
+                await client.subscribe(filter, **{"since": "1m"} | keywords)
