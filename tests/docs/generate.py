@@ -214,6 +214,14 @@ def sdk_api():
             yield from _function(node)
 
 
+SOURCE_FRAMES = r"Advertise|Unadvertise|Interest\w+|RenewLease|LeaseRenewed|AwaitSources|ListSources|SourcesListed"
+
+
+def _other_frames(union):
+    """Return a pattern for the names of the frames that do not concern sources."""
+    return "|".join(one.__name__ for one in union.__args__ if not re.fullmatch(SOURCE_FRAMES, one.__name__))
+
+
 PAGES = {
     "reference/commands.md": commands,
     "reference/configuration.md": configuration,
@@ -253,6 +261,7 @@ TOPICS = {
     "reference/sdk-api.md": (
         Topic("functions", "Connecting, and other functions", "Functions"),
         Topic("subscribing", "Subscribing", r"Client\.(subscribe\w*|notifications|\w*context|take_up|fit|close_held)"),
+        Topic("sources", "Sources", r"Client\.(advertise|sources)|Interest|Source\w*|BlockingSource"),
         Topic("client", "The client and publishing", "Client|DefinedCondition|Limits"),
         Topic("notifications", "Subscriptions and notifications", r"Notifications?|Stream|Subscription\w*"),
         Topic("filters", "Filters", r"Explanation|Expression|Filter|FilterLimits|Fit|Misfit"),
@@ -260,8 +269,9 @@ TOPICS = {
         Topic("errors", "Errors", r"\w+Error"),
     ),
     "reference/wire-protocol.md": (
-        Topic("client", "Client frames", "Frames sent by the client"),
-        Topic("broker", "Broker frames", "Frames sent by the broker"),
+        Topic("client", "Client frames", f"Frames sent by the client|{_other_frames(frames.ClientFrame)}"),
+        Topic("broker", "Broker frames", f"Frames sent by the broker|{_other_frames(frames.ServerFrame)}"),
+        Topic("sources", "Frames for sources, in both directions", SOURCE_FRAMES),
         Topic("structures", "Structures within frames", "Nested structures"),
     ),
 }
