@@ -64,6 +64,7 @@ class Site:
             if config.is_detached:
                 raise ConfigError("upstream: a cluster with store.url and ray.address forwards with `kittiwake link`")
             Dialer.to(settings.upstream)
+            config = replace(config, valid=replace(config.valid, forwarded=True))
             self.config = with_private_input_excluded(config, self._first_rules)
 
     def privacy_compiler(self, salt: bytes) -> Callable[[PrivacySettings], Privacy]:

@@ -21,7 +21,7 @@ from cluster.client.address import (
     trouble_of,
     whole_url,
 )
-from cluster.client.core.backoff import Backoff
+from cluster.client.core.backoff import STEADY_S, Backoff
 from cluster.client.credentials import Credentials, Password
 from cluster.client.tls import Tls
 from cluster.errors import ConfigError
@@ -147,14 +147,15 @@ class EndConnection:
         attempts = hurried = 0
         while True:
             candidates = [*learnt, *connectors]
-            reason = await self._connection(candidates[attempts % len(candidates)])
+            lost = await self._connection(candidates[attempts % len(candidates)])
             ended: asyncio.Future[tuple[str, str]] = asyncio.get_running_loop().create_future()
-            self._post(partial(self._ended, reason, ended))
+            self._post(partial(self._ended, lost, ended))
             reason, redirect = await ended
             opened_s, self._opened_s = self._opened_s, None
             if opened_s is not None:
-                hurried = 0
-                backoff.connection_lost(time.monotonic(), time.monotonic() - opened_s)
+                # A line that breaks is tried again at once. A broker that soon ends the connection itself is not.
+                lasted_s = STEADY_S if reason == lost else time.monotonic() - opened_s
+                backoff.connection_lost(time.monotonic(), lasted_s)
             attempts += opened_s is None
             if redirect:
                 learnt, attempts = [self._dialer.resolve(redirect)], 0
