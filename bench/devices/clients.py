@@ -61,13 +61,13 @@ class DeviceClient(asyncio.Protocol, ABC):
         """Parse the broker's messages and wake any waiting request. Return the payloads and the unparsed bytes."""
 
 
-def _packet(kind: int, body: bytes) -> bytes:
+def mqtt_packet(kind: int, body: bytes) -> bytes:
     """Return an MQTT packet of less than 16 kB."""
     size = len(body)
     return bytes((kind, size) if size < 128 else (kind, size & 127 | 128, size >> 7)) + body
 
 
-def _text(value: str) -> bytes:
+def mqtt_text(value: str) -> bytes:
     return struct.pack(">H", len(value)) + value.encode()
 
 
@@ -75,15 +75,15 @@ class MosquittoClient(DeviceClient):
     """MQTT 3.1.1, with a clean session."""
 
     def login(self) -> bytes:
-        self._head = _text(f"{TOPIC}/{self.name}") + (b"\0\1" if self.qos else b"")
-        return _packet(CONNECT, _text("MQTT") + bytes([4, 2, 0, 0]) + _text(self.name))
+        self._head = mqtt_text(f"{TOPIC}/{self.name}") + (b"\0\1" if self.qos else b"")
+        return mqtt_packet(CONNECT, mqtt_text("MQTT") + bytes([4, 2, 0, 0]) + mqtt_text(self.name))
 
     def subscription(self, condition: str) -> bytes:
         where = f"where/{condition}/" if condition and self.FILTERS else ""
-        return _packet(SUBSCRIBE, b"\0\1" + _text(f"{where}{TOPIC}/#") + b"\0")
+        return mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(f"{where}{TOPIC}/#") + b"\0")
 
     def publication(self, payload: bytes, no2: int) -> bytes:
-        return _packet(PUBLISH | self.qos << 1, self._head + payload)
+        return mqtt_packet(PUBLISH | self.qos << 1, self._head + payload)
 
     def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
         payloads = []
@@ -112,16 +112,16 @@ class PersistentClient(DeviceClient):
     """MQTT 3.1.1 with a persistent session, which publishes and subscribes with QoS 1."""
 
     def login(self) -> bytes:
-        self._topic, self._packet_id = _text(f"{TOPIC}/{self.name}"), 0
-        return _packet(CONNECT, _text("MQTT") + bytes([4, 0, 0, 0]) + _text(self.name))
+        self._topic, self._packet_id = mqtt_text(f"{TOPIC}/{self.name}"), 0
+        return mqtt_packet(CONNECT, mqtt_text("MQTT") + bytes([4, 0, 0, 0]) + mqtt_text(self.name))
 
     def subscription(self, condition: str) -> bytes:
-        return _packet(SUBSCRIBE, b"\0\1" + _text(f"{TOPIC}/#") + b"\1")
+        return mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(f"{TOPIC}/#") + b"\1")
 
     def publication(self, payload: bytes, no2: int) -> bytes:
         self.unacknowledged += 1
         self._packet_id = self._packet_id % 65_535 + 1
-        return _packet(PUBLISH | 2, self._topic + self._packet_id.to_bytes(2) + payload)
+        return mqtt_packet(PUBLISH | 2, self._topic + self._packet_id.to_bytes(2) + payload)
 
     def _cut(self, data: bytes) -> tuple[list[bytes], bytes]:
         """Parse the broker's packets, and acknowledge each QoS 1 PUBLISH.
@@ -133,7 +133,7 @@ class PersistentClient(DeviceClient):
         while at + 2 <= len(data) and (end := at + 2 + data[at + 1]) <= len(data):
             if data[at] == PUBLISH | 2:
                 begin = at + 6 + data[at + 3]
-                replies.append(_packet(PUBACK, data[begin - 2 : begin]))
+                replies.append(mqtt_packet(PUBACK, data[begin - 2 : begin]))
                 payloads.append(data[begin:end])
             elif data[at] == PUBACK:
                 self.unacknowledged -= 1

@@ -1,7 +1,7 @@
 import sys
 from importlib import import_module
 
-COMMANDS = ("footprint",)
+COMMANDS = ("footprint", "drain", "bytes", "day")
 
 if __name__ == "__main__":
     if not sys.argv[1:] or sys.argv[1] not in COMMANDS:
