@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from cluster.client.filters import filter_text, has_past
 import asyncio
 import contextlib
 import shlex
 import sys
-from typing import IO, TYPE_CHECKING, Literal
+from typing import IO, TYPE_CHECKING, Any, Literal
 
 import click
 import msgspec
@@ -57,6 +58,15 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     show_default=True,
     help="valid: start with the matching readings that were published with --valid-for and have not expired.",
 )
+@click.option(
+    "--since",
+    metavar="TIME",
+    help="Start with the stored readings from this time on: a duration such as 24h, or a time such as "
+    "2025-06-01T08:00Z (UTC without a zone).",
+)
+@click.option("--warm", metavar="TIME", help="Like --since for a rule, but print only the state that the rule reaches.")
+@click.option("--before", metavar="TIME", help="With --since or --warm: stop at this time, which can be `now`.")
+@click.option("--partial", is_flag=True, help="With --since or --warm: accept a past that is not stored completely.")
 @context_option
 @click.option(
     "--context-from",
@@ -81,6 +91,7 @@ def sub(
     wake: bool,
     context: Context,
     context_from: IO[bytes] | None,
+    **past: Any,
 ) -> None:
     """Print newly published readings as JSON lines: all of them, or those that match any FILTER, once each.
 
@@ -94,6 +105,8 @@ def sub(
     kittiwake sub 'exists no2' --limit 100 > sample.jsonl
     kittiwake sub 'no2 is number then top 10 by no2 desc within 1h distinct station'
     kittiwake sub 'temp is number then when temp > 8 lasting 10m per truck'
+    kittiwake sub 'truck == "T7"' --since 24h
+    kittiwake sub 'exists temp then when temp > 8 lasting 10m per truck' --since 7d --before now
     kittiwake sub 'near(lat, lon, $lat, $lon, 500) and no2 > $limit' --context limit=40 --context-from gps.pipe
 
     A FILTER may have a rule after `then`, which emits selected readings or events instead of every match; see
@@ -114,6 +127,12 @@ def sub(
             if error.limit is None:  # limits are configurable, so leave them to the cluster
                 raise CommandFailure(show_filter_error(text, error) + _quotes_hint(filters)) from error
     try:
+        filters = tuple(filter_text(text, past) for text in filters)
+    except FilterError as error:
+        raise CommandFailure(error.reason) from error
+    if len(filters) > 1 and any(map(has_past, filters)):
+        raise CommandFailure("stored readings are read for one FILTER: combine the filters with `or`")
+    try:
         policy_of(policy)
     except PolicyError as error:
         if error.limit is None:
@@ -129,7 +148,8 @@ def sub(
         pass
     finally:
         for reason, count in dropped.items():
-            click.echo(f"{count:,} readings dropped by the cluster: {reason}", err=True)
+            lost = "gaps in the stored past" if reason == "incomplete" else f"readings dropped by the cluster: {reason}"
+            click.echo(f"{count:,} {lost}", err=True)
 
 
 def _quotes_hint(filters: tuple[str, ...]) -> str:
@@ -162,8 +182,8 @@ async def _subscribe(
     silent = set(range(len(filters)))
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
-    # A partner cluster has neither this cluster's conditions nor all of its retained readings.
-    is_portable = initial == "none" and not any("condition" in one for one in filters)
+    # A partner cluster has neither this cluster's conditions nor all of its retained and stored readings.
+    is_portable = initial == "none" and not any("condition" in one or has_past(one) for one in filters)
     async with connected(options, burst=is_portable) as client:
         try:
             if context:
