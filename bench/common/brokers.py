@@ -78,12 +78,18 @@ async def _is_open(port: int) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def own_broker(directory: str, gather_ms: int, checkout: Path = THIS_CHECKOUT) -> AsyncIterator[RunningBroker]:
-    """Run a checkout's Kittiwake with one process per layer and no stored data. Raises RuntimeError if it exits."""
+async def own_broker(
+    directory: str, gather_ms: int, checkout: Path = THIS_CHECKOUT, stores: str = "none"
+) -> AsyncIterator[RunningBroker]:
+    """Run a checkout's Kittiwake with one process per layer. Raises RuntimeError if it exits.
+
+    Args:
+        stores: Which publications it writes to the matched output: "none", "matched" or "all".
+    """
     from bench.common.load import PATIENT
 
     script = Path(__file__).with_name("checkout_broker.py")
-    settings = tempfile.mkdtemp(dir=directory), str(gather_ms), str(PATIENT.role_lost_ms)
+    settings = tempfile.mkdtemp(dir=directory), str(gather_ms), str(PATIENT.role_lost_ms), stores
     with subprocess.Popen(
         [sys.executable, "-P", script, *settings],
         cwd=checkout,

@@ -3,6 +3,7 @@
     uv run python -m bench.devices --clients 10000 --rates 5000 10000 15000 20000   # find the highest rate
     uv run python -m bench.devices --filters 100 --beside mosquitto nats activemq   # content filters
     uv run python -m bench.devices --edge --rates 5000 10000 20000                  # the single-process broker
+    uv run python -m bench.devices --storing --rates 5000 --seconds 10 --beside     # the cost of `output.all`
     uv run python -m bench.devices --table --baseline ../older-checkout             # the scenarios of `table.py`
 
 One client subscribes to all readings with QoS 0. With `--filters N`, N clients each subscribe to a range of values.
@@ -15,6 +16,7 @@ Each installed broker is warmed up and then measured at increasing rates until i
     delay_ms        latency from the scheduled send time; devices send up to 2 ms late
     missing, wrong  lost readings; duplicated or misrouted readings
     highest_rate    the highest rate with no loss and a p99 latency below 20 ms
+    cpu_times       with --storing, the CPU time with `output.all` as a multiple of that with less output
     connection_kb   memory growth of the connection process per device
 
 The exit status is 1 if Kittiwake delivered a wrong reading, or lost one at the lowest rate.
@@ -43,6 +45,7 @@ from cluster.config import Flow
 
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
 GOAL_MS = 20
+STORING_GOAL = 1.1
 BEHIND_MS = 200
 """A broker whose median latency exceeds this is not tested at higher rates."""
 
@@ -88,6 +91,16 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
             found["baseline"] = await load(broker, KittiwakeClient, options)
     async with (edge_broker if options.edge else own_broker)(directory, options.gather_ms) as broker:
         found["kittiwake"] = await load(broker, KittiwakeClient, options)
+    for stores in ("matched", "all") if options.storing else ():
+        async with own_broker(directory, options.gather_ms, stores=stores) as broker:
+            found[f"storing {stores}"] = await load(broker, KittiwakeClient, options)
+    for rate, own in found["storing all"]["rates"].items() if options.storing else ():
+        others = {"no_output": found["kittiwake"]["rates"], "matched_only": found["storing matched"]["rates"]}
+        own["cpu_times"] = {
+            name: round(own["cpu_us"]["broker"] / rates[rate]["cpu_us"]["broker"], 2)
+            for name, rates in others.items()
+            if rate in rates
+        } | {"goal_at_most": STORING_GOAL}
     for rate, own in found["kittiwake"]["rates"].items():
         other = found["mosquitto"]["rates"].get(rate) if "mosquitto" in found else None
         if other is not None and other["cpu_us"]["broker"]:
@@ -108,6 +121,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
     parser.add_argument("--edge", action="store_true", help="measure `kittiwake edge` instead of a cluster")
+    parser.add_argument("--storing", action="store_true", help="also measure with an output, and with output.all")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
     parser.add_argument(
         "--table", nargs="*", choices=SCENARIO_NAMES, help="run these fixed scenarios instead (default: all of them)"

@@ -344,7 +344,7 @@ class OutputSettings(Settings, frozen=True):
     With `store.url`, unfinished files are kept in the store, and the path should be an S3 URI. null disables the
     output and `ack="stored"`.
     all: true also writes publications that match no subscription, with empty subscription and client columns. Rejected
-    publications are never written.
+    publications are never written. Subscriptions with `since` need this setting.
     segment_bytes: A segment is committed, which makes its publications readable, when it reaches this size.
     segment_age_s: A segment is committed at this age at the latest.
     compact_below_bytes: Segments of the same day that are smaller than this are merged.
@@ -378,7 +378,7 @@ class OutputSettings(Settings, frozen=True):
     backlog_bytes: Positive = 256 << 20
 
 
-LOCAL_OUTPUT = OutputSettings(path="output", retention_age_s=7 * 86_400)
+LOCAL_OUTPUT = OutputSettings(path="output", all=True, retention_age_s=7 * 86_400, retention_bytes=8 << 30)
 """The output log settings that apply when there is no configuration file.
 
 They are the same as in configs/local.yaml.

@@ -452,6 +452,19 @@ STATE = (
     _counter("told", CONNECTION_POINT, "Notifications emitted by rules."),
     _counter("told_late", CONNECTION_POINT, "Notifications emitted by rules for readings that arrived late."),
     _counter("fold_restarts", CONNECTION_POINT, "Times that a rule lost its state and emitted `restarted`."),
+    _gauge("past_subscriptions", CONNECTION_POINT, "Subscriptions with `since` or `warm`."),
+    _gauge(
+        "past_behind_seconds",
+        CONNECTION_POINT,
+        "The age of the oldest stored publication that a subscription with `since` is reading.",
+    ),
+    _counter("past_read", CONNECTION_POINT, "Notifications that were read from the matched output."),
+    _counter(
+        "past_fallbacks",
+        CONNECTION_POINT,
+        "Times that a subscription with `since` was too slow for live notifications, and returned to the output.",
+    ),
+    _counter("past_gaps", CONNECTION_POINT, "Times that a subscription with `since` found the stored past incomplete."),
     _gauge(
         "publishers_known",
         EXIT_POINT,

@@ -116,7 +116,8 @@ def test_what_is_wrong_is_named(document: Any, words: list[str]) -> None:
 
 
 def test_everything_is_written_where_that_is_asked() -> None:
-    assert not LOCAL_OUTPUT.all
+    assert LOCAL_OUTPUT.all
+    assert not config_from({"output": {"path": "output"}}).output.all
     assert config_from({"output": {"path": "output", "all": True}}).output.all
 
 

@@ -103,7 +103,7 @@ class Replays:
     def gauges(self) -> dict[str, int]:
         running = [one for one in self._sessions if one.failure is None]
         lag_us = max((self._clock.time_us - one.cursor.time_us for one in running if not one.is_live), default=0)
-        return {"past_subscriptions": len(running), "past_behind_ms": max(lag_us, 0) // 1000}
+        return {"past_subscriptions": len(running), "past_behind_seconds": max(lag_us, 0) // 1_000_000}
 
     # Opening and closing ----------------------------------------------------------------------------------------------
 
