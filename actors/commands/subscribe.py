@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from cluster.client.filters import filter_text, has_past
 import asyncio
 import contextlib
 import shlex
@@ -18,6 +17,7 @@ from actors.commands.failures import CommandFailure, Interrupted, show_filter_er
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import ClientOptions, client_options
 from actors.commands.running import run
+from cluster.client.filters import filter_text, has_past
 from cluster.errors import FilterError, KittiwakeError, PolicyError
 from cluster.folding.subscription import read_subscription
 from cluster.language.context import Context, names_in
