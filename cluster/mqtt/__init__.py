@@ -22,6 +22,7 @@ delivering          converts Notify to PUBLISH
 plain_delivery      a fast encoder for typical notifications
 rule_results        formats the results of a subscription's rule
 system_messages     formats the broker's metrics under $SYS
+wanted              reports to a device whether its topic has subscribers
 exchanges           tracks outgoing PUBLISH packets until they are acknowledged
 
 Numbers in brackets, such as [3.1.2-8], cite normative statements of the MQTT 5.0 standard.

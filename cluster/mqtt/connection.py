@@ -70,6 +70,7 @@ from cluster.wire.frames import (
     Goodbye,
     Held,
     Hello,
+    InterestChanged,
     KeptIdentifiers,
     Move,
     Notify,
@@ -445,6 +446,9 @@ class MqttConnection:
         elif isinstance(frame, Refused):
             self._publishing.done(frame.request, frame.reason)
             self._subscribing.refused(frame)
+        elif isinstance(frame, InterestChanged):
+            if (flag := self._subscribing.flags.changed(frame)) is not None:
+                self._exchanges.write(flag)
         elif isinstance(frame, Skipped):
             self._delivering.skipped(frame)
         elif isinstance(frame, Dropped) and frame.reason != "closed":  # MQTT has no packet that reports a loss

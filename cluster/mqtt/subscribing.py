@@ -37,6 +37,7 @@ from cluster.mqtt.parse_budget import ParseBudget, chunk_size
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.subscription_text import WHERE_PROPERTY, TopicSubscription, read_subscription
 from cluster.mqtt.topics import SYSTEM_TOPICS
+from cluster.mqtt.wanted import WantedFlags
 from cluster.past import with_past
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
@@ -129,6 +130,7 @@ class Subscribing:
         self._link = link
         self._settings = settings
         self._budget = ParseBudget(link)
+        self.flags = WantedFlags(link)
         self._next = 0
         self.is_persistent = False
         self.by_number: dict[int, MqttSubscription] = {}
@@ -238,7 +240,7 @@ class Subscribing:
             self._request(answer, held, carried, retained=options.retain_handling < 2 and asked.takes_retained)
             return
         is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
-        if not is_same or not former.is_open or asked.rule:  # resubscribing restarts a rule that has ended
+        if not is_same or not former.is_open or asked.rule or asked.is_flag:  # restart a rule, or resend a flag
             held = self.by_text[asked.text] = MqttSubscription(former.number, asked, options, identifier, former)
             self._request(answer, held, carried, retained=False)
         retained = options.retain_handling == 0 and asked.takes_retained and not asked.rule
@@ -272,14 +274,15 @@ class Subscribing:
         request = self._link.new_request()
         answer.missing += 1
         self._asked[request] = answer, len(answer.reasons) - 1, held
-        text = text_of(asked.filter)
+        text = "not true and " * asked.is_flag + text_of(asked.filter)
         if self.is_persistent:
             text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
         if asked.rule:
             text += f" then {asked.rule}"
         policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
         initial = INITIAL_VALID if retained else INITIAL_NONE
-        self._link.to_broker.append(Subscribe(request, held.number, with_past(text, asked.past), policy, initial))
+        text = with_past(text, asked.past)
+        self._link.to_broker.append(Subscribe(request, held.number, text, policy, initial, wakes=not asked.is_flag))
 
     def find(self, number: int) -> MqttSubscription | None:
         """Return the open or closed subscription that a notification refers to."""
@@ -334,13 +337,20 @@ class Subscribing:
         closed = self._closing.pop(request, None)
         if closed is not None:
             self.by_number.pop(closed, None)
+            self.flags.close(closed)
         answer, _, held = self._asked.pop(request, (None, 0, None))
         if held is not None:
             held.since_us, held.is_open, held.former = self._link.now_us, True, None
+            self._announce(held)
         if answer is not None:
             answer.explanation = answer.explanation or warning
             answer.missing -= 1
             self._write(answer)
+
+    def _announce(self, held: MqttSubscription) -> None:
+        if held.asked.is_flag:
+            as_published = held.options.retain_as_published
+            self.flags.open(held.number, held.asked.topic_filter, held.identifier, retain_as_published=as_published)
 
     def refused(self, frame: Refused) -> None:
         """Handle a refused Subscribe. An earlier subscription with the same text stays in effect."""
@@ -397,6 +407,7 @@ class Subscribing:
                 self._seconds[asked.text] = number
             else:
                 self.by_text[asked.text] = held
+                self._announce(held)
 
     def clear(self, numbers: Iterable[int]) -> None:
         """Close a persistent session's subscriptions after a clean start."""

@@ -30,7 +30,14 @@ from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
 from cluster.mqtt.reasons import ViolationError, malformed
-from cluster.mqtt.topics import SYSTEM_TOPICS, check_topic_filter, filter_of_topics, has_exact_filter
+from cluster.mqtt.topics import (
+    SYSTEM_TOPICS,
+    WANTED_TOPICS,
+    check_topic_filter,
+    filter_of_topics,
+    has_exact_filter,
+    is_topic,
+)
 from cluster.past import Past, split_past
 
 WHERE = "where"
@@ -74,7 +81,12 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     @property
     def takes_retained(self) -> bool:
         """Whether a new subscription receives the retained messages. With `since`, they would be duplicates."""
-        return not self.group and self.past is None
+        return not self.group and self.past is None and not self.is_flag
+
+    @property
+    def is_flag(self) -> bool:
+        """Whether this subscribes to a wanted flag (`wanted.py`)."""
+        return self.topic_filter.startswith(WANTED_TOPICS)
 
     @property
     def ended_by(self) -> tuple[str, ...]:
@@ -135,6 +147,8 @@ def read_subscription(
     if len(pasts) > 1 or (pasts and asked.startswith(SYSTEM_TOPICS)):
         raise FilterError("a subscription has one 'since' or 'warm', and none for $SYS")
     _check_combination(asked, group, rules)
+    if asked.startswith(WANTED_TOPICS) and (group or conditions or not is_topic(asked.removeprefix(WANTED_TOPICS))):
+        raise FilterError(f"{WANTED_TOPICS} must be followed by one topic, without wildcards, a filter or a group")
     joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _, _ in conditions)])
     return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning, *pasts)
 

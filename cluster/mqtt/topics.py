@@ -33,6 +33,9 @@ BROKER_TOPICS = "$SYS/broker/"
 _BRIDGE_STATE = re.compile(r"\$SYS/broker/connection/[^/]*/state")
 """The topics on which Mosquitto bridges report whether they are connected."""
 
+WANTED_TOPICS = "$kittiwake/wanted/"
+"""Prefix of the flags that show whether a topic has subscribers (`wanted.py`)."""
+
 OWN_TOPIC = "kittiwake/"
 """A publication without a topic is delivered under this prefix, followed by its publisher's client id."""
 

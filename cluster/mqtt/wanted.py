@@ -1,0 +1,53 @@
+"""The wanted flag, by which an MQTT device learns whether anybody subscribes to what it publishes.
+
+Subscribing to `$kittiwake/wanted/TOPIC` announces a source of messages with that topic and any other attributes. The
+device then gets `1` or `0`, as if retained, and each change. The subscription itself matches nothing, so it needs no
+permission to receive, and exists only so that a persistent session stores it.
+"""
+
+from __future__ import annotations
+
+from cluster.language.printer import literal_text
+from cluster.mqtt.link import MqttLink
+from cluster.mqtt.packets import Properties, PublishPacket
+from cluster.mqtt.topics import WANTED_TOPICS
+from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, Unadvertise
+
+
+class WantedFlags:
+    """The sources of one MQTT client. Each has the number of its subscription."""
+
+    def __init__(self, link: MqttLink) -> None:
+        self._link = link
+        self._version = 0
+        self._flags: dict[int, tuple[int, PublishPacket, bool]] = {}
+        """For each source: its version, its last packet (at first without a payload), and Retain As Published."""
+
+    def open(self, number: int, topic: str, identifier: int, *, retain_as_published: bool) -> None:
+        """Announce the source of a subscription to the flag `topic`, or announce it again."""
+        self._version += 1
+        properties = Properties(subscription_identifier=(identifier,) if identifier else ())
+        packet = PublishPacket(topic, b"", 0, True, properties=properties)
+        self._flags[number] = self._version, packet, retain_as_published
+        filter = f"topic == {literal_text(topic.removeprefix(WANTED_TOPICS))}"
+        # There is no lease: the device notices a lost connection by its keep-alive.
+        self._link.to_broker.append(Advertise(number, filter, others=True, lease_ms=0, version=self._version))
+
+    def close(self, number: int) -> None:
+        if self._flags.pop(number, None) is not None:
+            self._link.to_broker.append(Unadvertise(number))
+
+    def changed(self, frame: InterestChanged) -> PublishPacket | None:
+        """Return the packet that reports a change of interest, or None if the flag stays as it is."""
+        if frame.number not in self._flags or self._flags[frame.number][0] != frame.version:
+            return None
+        _, last, retain_as_published = self._flags[frame.number]
+        if frame.round:
+            self._link.to_broker.append(InterestHeard(frame.number, frame.round))
+        payload = b"1" if frame.wanted else b"0"
+        if payload == last.payload:
+            return None
+        retain = retain_as_published or not last.payload
+        packet = PublishPacket(last.topic, payload, 0, retain, properties=last.properties)
+        self._flags[frame.number] = frame.version, packet, retain_as_published
+        return packet
