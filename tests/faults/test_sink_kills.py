@@ -49,7 +49,8 @@ async def scenario(folder, server, kills):
     url, port, rng = server.new_database(), free_ports(1), random.Random(1)
     postgres = {"url": url, "table": "r", "columns": {"n": "bigint", "temp": "float8"}}
     sections = {"client_port": {"port": port}, "sinks": {"a": {"filter": "exists n", "postgres": postgres}}}
-    sections["durable"] = {"queue_messages": 100_000}
+    # The queue is too small for most outages, so the sink also continues from the output.
+    sections |= {"durable": {"queue_messages": 2000}, "output": {"path": "output"}}
     published, is_over = 0, False
 
     async def publish(client):

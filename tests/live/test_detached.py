@@ -9,6 +9,7 @@ import subprocess
 import sys
 import urllib.request
 
+import psycopg
 import pytest
 
 from actors.launch import prepare_environment
@@ -162,3 +163,31 @@ def test_the_second_standby_takes_over_when_the_coordinator_and_the_first_are_lo
     finally:
         for pid in filter(lives, (first["standby_pid"], first["pid"])):
             os.kill(pid, signal.SIGKILL)
+
+
+def test_a_reloaded_sink_moves_with_the_coordinator(raylets, store_url, tmp_path):  # noqa: F811
+    settings = settings_for(raylets, store_url) | {"web": {"enabled": False}}
+    sink = {"filter": "exists n", "postgres": {"url": store_url, "table": "public.r", "columns": {"n": "int"}}}
+    one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", settings | {"sinks": {"a": sink}})
+    one.run("up", "--detach")
+    assert "running" in other.run("sink", "reload")[0]
+    login = {
+        "KITTIWAKE_USER": "anna",
+        "KITTIWAKE_PASSWORD": one.run("user", "add", "anna", "--role", "operator", "--yes")[0].strip(),
+    }
+    one.run("pub", '{"n": 1}', **login)
+    first = one.status()["coordinator"]["pid"]
+    os.kill(first, signal.SIGKILL)
+
+    def runs_again():
+        status = one.status()
+        return status.get("sinks", {}).get("a", {}).get("state") == "running" and status["coordinator"]["pid"] != first
+
+    wait_for(runs_again, "no other coordinator runs the sink")
+    one.run("pub", '{"n": "bad"}', **login)
+    one.run("pub", '{"n": 2}', **login)
+    wait_for(lambda: '"bad"' in one.run("dead-letters", "list", "a")[0], "there is no dead letter")
+    assert "resent 1" in one.run("dead-letters", "resend", "a")[0]
+    with psycopg.connect(store_url, autocommit=True) as database:
+        wait_for(lambda: database.execute("SELECT n FROM public.r").fetchall() == [(1,), (2,)], "rows are missing")
+    one.run("stop")

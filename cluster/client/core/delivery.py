@@ -482,6 +482,8 @@ class Delivery:
             raise CodecError("the positions of the notifications do not fit the session")
         if frame.facts and len(frame.facts) != count:
             raise CodecError("a notification without the facts that the others have")
+        if self._stale:
+            self._derive()
         touched: set[Inbox] = set()
         at = first = 0
         for run, sequence, length, match, position, again, facts in zip(
@@ -502,7 +504,8 @@ class Delivery:
                 self.taken += 1
                 positions.pass_over(position)
             else:
-                ids, inboxes, _ = self._look_up(frame.numbers[first:last])
+                key = frame.numbers[first:last]
+                ids, inboxes, _ = self._keys.get(key) or self._look_up(key)
                 if self.wide is not None:
                     inboxes = (self.wide,)
                 payload = frame.payload[at:end]

@@ -88,7 +88,6 @@ def test_a_dead_destination_delays_neither_publishers_nor_other_sinks(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
     async def scenario():
         async with Receiver(lambda _: 503) as receiver:
