@@ -1,0 +1,98 @@
+"""Tests `/v1/latest` and `/v1/events`."""
+
+import asyncio
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from actors.web.api import receiving
+from tests.http.site import OTHER_SECRET, api_of, set_users
+from tests.live.test_mqtt_node import NODE
+from tests.unit.conversation import conversation
+
+OUTPUT = {"path": "output", "all": True}
+ROLES = {"boss": {"publish": "all", "receive": "all", "past": "1d"}, "viewer": {"receive": "n >= 0"}}
+EVENT_SOURCE = Path(sys.prefix, "node/node_modules/eventsource")
+
+
+@conversation
+async def test_a_stream_has_readings_and_the_results_of_rules(tmp_path):
+    async with api_of(tmp_path) as api:
+        await api.post("publish?valid_for=1h", {"t": 9, "truck": "a", "note": "one\n\nevent: two"})
+        async with (
+            api.events(filter="t > 8", initial="valid") as warm,
+            api.events(filter="exists t then when t > 8 per truck lifetime 1s") as alarms,
+        ):
+            await api.post("publish", [{"t": 3, "truck": "b"}, {"t": 10, "truck": "b"}])
+            (_, retained), (name, live) = await warm.next(), await warm.next()
+            assert (retained["initial"], retained["attributes"]["note"]) == (True, "one\n\nevent: two")
+            assert (name, live["attributes"], "initial" in live) == ("message", {"t": 10, "truck": "b"}, False)
+            assert (await alarms.next())[1].items() >= {"what": "entered", "per": "b"}.items()
+            assert await alarms.next() == ("end", {})
+
+
+@conversation
+async def test_a_bad_subscription_gets_a_status_before_the_stream_begins(tmp_path):
+    set_users(tmp_path, ROLES)
+    async with api_of(tmp_path, web={"viewers_per_address": 1}) as api:
+        for route in ("events", "latest"):
+            assert "position 3" in (await api.get(route, 400, "boss", filter="n >> 1"))["error"]
+            assert "receives only" in (await api.get(route, 403, "viewer", filter="n < 0"))["error"]
+            await api.get(route, 401)
+        assert "/v1/events" in (await api.get("latest", 400, "boss", filter="true then when n > 1"))["error"]
+        assert "needs per" in (await api.get("latest", 400, "boss", since="1h"))["error"]
+        assert "output" in (await api.get("events", 422, "boss", since="1h"))["error"]
+        await api.request("GET", "events", 400, "boss", headers={"Last-Event-ID": "nan"})
+        async with api.events("boss"):
+            await api.get("latest", 429, "boss")
+
+
+@conversation
+async def test_the_past_resumes_a_stream_or_a_gap_is_reported(tmp_path):
+    set_users(tmp_path, ROLES)
+    async with api_of(tmp_path, output=OUTPUT) as api:
+        async with api.events("boss") as first:
+            await api.post("publish", {"n": 0, "truck": "a"}, user="boss")
+            assert await first.values("n", 1) == [0]
+        await api.post("publish", [{"n": 1, "truck": "b"}, {"n": 2, "truck": "a"}, {"n": 3}], user="boss")
+        async with api.events("boss", first.last_id) as resumed, api.events("viewer", first.last_id) as without_past:
+            await api.post("publish", {"n": 4}, user="boss")
+            assert await resumed.values("n", 5) == [0, 1, 2, 3, 4]
+            assert (await without_past.next())[0] == "gap"
+            assert await without_past.values("n", 1) == [4]
+        last = await api.get("latest", user="boss", since="1m", per="truck")
+        assert sorted(one["attributes"]["n"] for one in last["readings"]) == [1, 2]
+        await api.get("latest", 422, "boss", since="1m", per="truck", limit=1)
+
+
+@conversation
+async def test_a_stream_ends_with_its_login_and_a_ticket_with_its_stream(tmp_path, monkeypatch):
+    monkeypatch.setattr(receiving, "HEARTBEAT_S", 0.05)
+    set_users(tmp_path, ROLES)
+    async with api_of(tmp_path) as api:
+        ticket = (await api.post("tickets", b"", user="viewer"))["ticket"]
+        await api.post(f"publish?ticket={ticket}", {}, 401)
+        async with api.events(ticket=ticket) as stream:
+            await api.post("publish", [{"n": -1}, {"n": 1}], user="boss")
+            assert await stream.values("n", 1) == [1]
+            set_users(tmp_path, ROLES, viewer=OTHER_SECRET)
+            assert (await stream.next())[0] == "failure"
+        await api.get("events", 401, ticket=ticket)
+        monkeypatch.setattr(receiving, "TICKET_S", 0)
+        await api.get("events", 401, ticket=(await api.post("tickets", b"", user="boss"))["ticket"])
+
+
+@pytest.mark.skipif(not EVENT_SOURCE.exists(), reason="eventsource: run .ci/node-clients")
+@conversation
+async def test_an_event_source_reads_the_stream(tmp_path):
+    program = """
+        const source = new (require(process.argv[1]).EventSource)(process.argv[2]);
+        source.onmessage = (event) => { console.log(JSON.parse(event.data).attributes.note); source.close(); };
+    """
+    async with api_of(tmp_path) as api:
+        await api.post("publish?valid_for=1h", {"note": "año"})
+        command = [NODE, "-e", program, EVENT_SOURCE, f"{api.url}/v1/events?initial=valid"]
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, timeout=60, check=True)
+    assert done.stdout.decode() == "año\n"
