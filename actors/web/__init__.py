@@ -10,8 +10,10 @@
     coverage         lists the announced sources, and the gaps between them
     history/         each station's past readings, for charts
     console/         the operators' console
+    api/             the HTTP API
     output, users    read the cluster's matched output and its users file
     listening        the server's listening socket
+    runner           serves an application on a socket, also for NGSI-v2
     connecting       the server's connection to the cluster
     child, __main__  run the server as a child process of `kittiwake up` or `demo`
     addresses        the URLs that those commands print

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.errors import FilterError
+from cluster.errors import FilterError, FilterNotPermittedError
 from cluster.language.limits import WIDEST_LIMITS, FilterLimits
 from cluster.language.printer import text_of
 from cluster.messages import SUBSCRIPTION_MASK
@@ -50,8 +50,6 @@ _REASONS = {
     "permission": Reason.NOT_AUTHORIZED,
 }
 """The SUBACK reason code for each error code of a Refused frame."""
-_NOT_PERMITTED = "never true: this user receives"
-"""Prefix of the refusal text when the user's permission excludes a filter. This case has no error code of its own."""
 _AT_LIMIT = "subscriptions are open"
 """The end of the error text for a client that has too many subscriptions.
 
@@ -371,7 +369,7 @@ class Subscribing:
         answer.reasons[place] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
         if frame.reason.endswith(_AT_LIMIT) and frame.code == "too_many" and not held.number % 2:
             answer.is_at_limit = True
-        if frame.reason.startswith(_NOT_PERMITTED):
+        if frame.reason.startswith(FilterNotPermittedError.PREFIX):
             answer.reasons[place] = Reason.NOT_AUTHORIZED
         self._explain(answer, "subscription refused", text, frame.reason)
         answer.missing -= 1

@@ -14,6 +14,7 @@ from tests.unit.conversation import conversation
 
 LIKE_MACOS = """
 import mmap, os, select, socket
+os.process_cpu_count = os.cpu_count
 del os.fdatasync, os.sched_getaffinity, select.epoll, socket.TCP_USER_TIMEOUT, mmap.MADV_NOHUGEPAGE
 from actors.startup import process_table
 process_table.HAS_PROC = False
