@@ -53,7 +53,7 @@ class BatchQuery(Fields, frozen=True):
     entities: Annotated[list[Selector], msgspec.Meta(max_length=BATCH_MAX)] = []
     attrs: Names = []
     attributes: Names = []
-    """The former name of `attrs`."""
+    """The deprecated form of `attrs`, which also omits the entities that have none of the attributes."""
     metadata: Names = []
     expression: Expression = Expression()
 
@@ -82,7 +82,7 @@ async def list_entities(call: Call) -> web.Response:
 
 async def batch_query(call: Call) -> web.Response:
     body = converted(call.json(), BatchQuery, "query")
-    query = Query(call.paths, body.entities, body.expression)
+    query = Query(call.paths, body.entities, body.expression, body.attributes)
     return await _query(call, query, body.attrs or body.attributes, body.metadata)
 
 

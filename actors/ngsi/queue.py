@@ -24,7 +24,7 @@ from actors.sinks.sender import TIMEOUT_S, WebhookSender
 from actors.sinks.urls import AllowedUrls
 from cluster.client import Client, Notification
 from cluster.config import Config
-from cluster.errors import ConfigError, KittiwakeError
+from cluster.errors import ConfigError
 from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import Entity
 from cluster.ngsi.notification import notification_request
@@ -122,7 +122,7 @@ class Queue(Destination):
                 finally:
                     self._consumer.refresh()
                     self._consumer = None
-            except KittiwakeError as error:
+            except Exception as error:  # whatever the cause, the queue must not stop silently
                 self._progress.record_failure(f"queue {self._name}", error)
             await asyncio.sleep(RECONNECT_S)
 

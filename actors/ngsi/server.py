@@ -201,6 +201,8 @@ def _error_response(error: NgsiError) -> web.Response:
 async def _body(request: web.Request) -> bytes:
     if not request.can_read_body:
         return b""
+    if (request.content_length or 0) > BODY_BYTES:
+        raise NgsiError(f"the size of the body exceeds {BODY_BYTES:,} bytes", "RequestEntityTooLarge")
     try:
         async with asyncio.timeout(BODY_S):
             return await request.read()

@@ -83,6 +83,8 @@ class Entity(msgspec.Struct, frozen=True):
 def parse_entity(body: object, *, key_values: bool) -> tuple[str, str | None, dict[str, Attribute]]:
     """Return the id, the type (None if it is omitted) and the attributes of an entity in a request."""
     fields = dict(json_object(body, "an entity"))
+    if "idPattern" in fields and "id" not in fields:
+        raise unsupported("idPattern in updates")
     id = identifier(fields.pop("id", None), "the entity id")
     type = identifier(fields.pop("type"), f"the type of entity {id}") if "type" in fields else None
     return id, type, parse_attributes(fields, key_values=key_values)
@@ -110,15 +112,13 @@ def parse_attribute(name: str, body: object) -> Attribute:
         if normal_date(body.get("value")) is None:
             raise NgsiError(f"{what} must be an ISO 8601 date")
         body = {**body, "type": "DateTime"}
-    return checked(name, Attribute(*_typed_value(body, what, "metadata"), metadata))
+    return _checked(name, Attribute(*_typed_value(body, what, "metadata"), metadata))
 
 
-def checked(name: str, attribute: Attribute) -> Attribute:
+def _checked(name: str, attribute: Attribute) -> Attribute:
     """Validate an attribute's value against its type, and return the attribute with the value to store."""
     value, what = attribute.value, f"attribute {name}"
     check_value(value, what, unrestricted=attribute.type == "TextUnrestricted" or attribute.flag("TextUnrestricted"))
-    if isinstance(value, dict) and (operators := _OPERATORS.intersection(value)):
-        raise unsupported(f"update operators, such as {min(operators)} in {what}")
     if attribute.type in GEO_TYPES and value is not None and not attribute.flag("ignoreType"):
         return msgspec.structs.replace(attribute, value=checked_geometry(attribute.type, value, what))
     return attribute
@@ -139,6 +139,8 @@ def _typed_value(fields: dict[str, Any], what: str, *other_fields: str) -> tuple
         if field not in ("type", "value", *other_fields):
             raise NgsiError(f"{what} has the unknown field {field[:64]!r}")
     value = fields.get("value")
+    if isinstance(value, dict) and (operators := _OPERATORS.intersection(value)):
+        raise unsupported(f"update operators, such as {min(operators)} in {what}")
     type = identifier(fields["type"], f"the type of {what}") if "type" in fields else default_type(value)
     if type in DATE_TYPES and value is not None and (value := normal_date(value)) is None:
         raise NgsiError(f"{what} has the type {type}, so its value must be an ISO 8601 date")

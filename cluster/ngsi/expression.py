@@ -109,7 +109,7 @@ def _statement(text: str, *, is_metadata: bool) -> Statement:
 
 def _test(sign: str, text: str) -> Test:
     if sign == "~=":
-        search = pattern(text)
+        search = pattern(text[1:-1] if len(text) > 2 and text[0] == text[-1] == "'" else text)
         return lambda kind, value: kind == "string" and bool(search(value))
     bounds, choices = _split(text, ".."), _split(text, ",")
     if len(bounds) > 2 or (len(bounds) > 1 and len(choices) > 1):
@@ -117,35 +117,34 @@ def _test(sign: str, text: str) -> Test:
     if sign in _ORDER:
         if len(bounds) > 1 or len(choices) > 1:
             raise NgsiError("ranges and lists need == or !=")
-        compare, limit = _ORDER[sign], _ordered(text)
-        return lambda kind, value: kind in limit and compare(value, limit[kind])
+        compare, (limit_kind, limit) = _ORDER[sign], _ordered(text)
+        return lambda kind, value: kind == limit_kind and compare(value, limit)
     if len(bounds) == 2:
-        low, high = map(_ordered, bounds)
-        if low.keys() != high.keys():
+        (low_kind, low), (high_kind, high) = map(_ordered, bounds)
+        if low_kind != high_kind:
             raise NgsiError("the ends of a range must have the same type")
-        return lambda kind, value: kind in low and low[kind] <= value <= high[kind]
-    wanted = {pair for choice in choices for pair in _literal(choice).items()}
+        return lambda kind, value: kind == low_kind and low <= value <= high
+    wanted = set(map(_literal, choices))
     return lambda kind, value: (kind, value) in wanted
 
 
-def _literal(text: str) -> dict[str, Any]:
-    """Return a literal's value for each kind of value that it can be compared with."""
+def _literal(text: str) -> tuple[str, Any]:
+    """Return a literal's kind and value. Single quotes make it a string."""
     text = text.strip()
     if not text:
         raise NgsiError("a value is missing")
     if text in _WORDS:
-        return {_KINDS[type(_WORDS[text])]: _WORDS[text]}
+        return _KINDS[type(_WORDS[text])], _WORDS[text]
     if _NUMBER.fullmatch(text):
-        return {"number": int(text) if text.lstrip("+-").isdecimal() and len(text) < 100 else float(text)}
+        return "number", int(text) if text.lstrip("+-").isdecimal() and len(text) < 100 else float(text)
     if text[0] != "'" and (found := FORBIDDEN.search(text)):
         raise NgsiError(f"the value contains {found[0]}; put it in single quotes")
-    text = _unquoted(text)
-    return {"string": text, "date": date} if (date := normal_date(text)) else {"string": text}
+    return ("date", date) if (date := normal_date(text)) else ("string", _unquoted(text))
 
 
-def _ordered(text: str) -> dict[str, Any]:
+def _ordered(text: str) -> tuple[str, Any]:
     literal = _literal(text)
-    if "bool" in literal or "null" in literal:
+    if literal[0] in ("bool", "null"):
         raise NgsiError("true, false and null have no order")
     return literal
 

@@ -42,6 +42,8 @@ def example_url(endpoint: Http) -> str:
     if endpoint.json is not None and endpoint.payload is not msgspec.UNSET:
         raise NgsiError("httpCustom may have payload or json, but not both")
     for name in endpoint.headers:
+        if "${" in name:
+            raise unsupported("macros in the names of headers")
         if not _HEADER.fullmatch(name) or name.lower() in _FIXED_HEADERS:
             raise NgsiError(f"httpCustom.headers cannot set the header {name[:64]!r}")
     if "$" in re.split("[/?]", endpoint.url.partition("://")[2])[0]:
@@ -86,7 +88,8 @@ def _attributes(notify: Notify, change: Change) -> dict[str, Attribute]:
         elif notify.covered and name != "*":
             attributes[name] = Attribute("None", None)
     if notify.only_changed_attrs:
-        kept = {*change.changed, *change.metadata_changed, *_ALWAYS_CHANGED}
+        updated = change.actions if change.alteration == "entityUpdate" else ()
+        kept = {*change.changed, *change.metadata_changed, *updated, *_ALWAYS_CHANGED}
         attributes = {name: one for name, one in attributes.items() if name in kept}
     for name in notify.except_attrs or ():
         attributes.pop(name, None)
@@ -96,33 +99,40 @@ def _attributes(notify: Notify, change: Change) -> dict[str, Attribute]:
 def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
     entity = change.entity
     values = {"id": entity.id, "type": entity.type, "service": entity.service, "servicePath": entity.path}
-    values |= {name: one.value for name, one in entity.attributes.items()}
+    values |= {name: one.value for name, one in entity.attributes.items() if one.value is not None}
 
-    def filled(template: str, escape: Callable[[str], str] = str, decode: Callable[[str], str] = str) -> str:
+    def filled(
+        template: str, escape: Callable[[str], str] = str, decode: Callable[[str], str] = str, absent: str | None = ""
+    ) -> str:
         pieces = _MACRO.split(template)  # text and macro names alternate
-        return "".join(escape(_text(values.get(one))) if at % 2 else decode(one) for at, one in enumerate(pieces))
+        return "".join(
+            escape(_text(values.get(one, absent))) if at % 2 else decode(one) for at, one in enumerate(pieces)
+        )
 
     def json_value(template: str) -> Any:
-        return values.get(whole[1]) if (whole := _MACRO.fullmatch(template)) else filled(template)
+        return values.get(whole[1]) if (whole := _MACRO.fullmatch(template)) else filled(template, absent=None)
 
     url = filled(custom.url, lambda text: quote(text, safe=":"))
-    if custom.qs:
-        query = urlencode({filled(name): filled(value) for name, value in custom.qs.items()}, quote_via=quote)
+    parameters = sorted((filled(name), filled(value)) for name, value in custom.qs.items())
+    if query := urlencode([pair for pair in parameters if all(pair)], quote_via=quote):
         url += f"{'&' if '?' in url else '?'}{query}"
     headers, body = dict(plain.headers), plain.body
     if custom.json is not None:
-        headers["Content-Type"], body = "application/json", msgspec.json.encode(_map_strings(custom.json, json_value))
+        body = msgspec.json.encode(_map_strings(custom.json, json_value))
     elif custom.payload is None:
         headers["Content-Type"], body = "", b""
     elif custom.payload is not msgspec.UNSET and custom.payload:
-        headers["Content-Type"], body = "text/plain; charset=utf-8", filled(custom.payload, decode=unquote).encode()
+        headers["Content-Type"], body = (
+            "text/plain; charset=utf-8",
+            filled(custom.payload, decode=unquote, absent=None).encode(),
+        )
     for name, template in custom.headers.items():
         headers[name.title()] = re.sub("[^ -~]+", lambda found: quote(found[0]), filled(template, decode=unquote))
     return Request(custom.method or "POST", url, headers, body)
 
 
 def _text(value: object) -> str:
-    return value if isinstance(value, str) else "" if value is None else msgspec.json.encode(value).decode()
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
 def _map_strings(value: Any, function: Callable[[str], Any]) -> Any:

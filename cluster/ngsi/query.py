@@ -47,11 +47,17 @@ class Expression(Fields, frozen=True):
 class Query:
     """A validated test of entities. Without selectors, it selects every id and type.
 
+    Args:
+        having: If not empty, an entity must have one of these attributes.
+
     Attributes:
         ids: The only ids that can match, or None if other ids can match too.
     """
 
-    def __init__(self, paths: tuple[str, ...], selectors: Sequence[Selector], expression: Expression) -> None:
+    def __init__(
+        self, paths: tuple[str, ...], selectors: Sequence[Selector], expression: Expression, having: Sequence[str] = ()
+    ) -> None:
+        self._having = frozenset(having)
         self._paths = paths
         self._by_id: dict[str, list[Selector]] = {}
         self._by_pattern: list[Selector] = []
@@ -86,6 +92,7 @@ class Query:
         return (
             in_paths(entity.path, self._paths)
             and any(self._selects(one, entity) for one in (*self._by_id.get(entity.id, ()), *self._by_pattern))
+            and not (self._having and self._having.isdisjoint(entity.attributes))
             and all(statement.matches(entity) for statement in self._statements)
             and (self.geo is None or ((point := _position(entity)) is not None and self.geo.matches(point)))
         )
@@ -105,7 +112,6 @@ class Query:
         centre = None if self.geo is None else self.geo.centre
         if "geo:distance" in plain and centre is None:
             raise NgsiError("orderBy=geo:distance needs georel=near")
-        names = names or (["geo:distance"] if centre else [])
         return [(partial(_sort_key, name.removeprefix("!"), centre), name[0] == "!") for name in reversed(names)]
 
 

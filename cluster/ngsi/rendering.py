@@ -74,6 +74,8 @@ def _metadata(name: str, attribute: Attribute, wanted: Sequence[str], change: Ch
             found[key] = element
         elif change is not None and key == "actionType" and name in change.actions:
             found[key] = Metadata("Text", change.actions[name])
-        elif change is not None and key == "previousValue" and name in change.previous:
-            found[key] = Metadata(change.previous[name].type, change.previous[name].value)
+        elif change is not None and key == "previousValue" and name in change.entity.attributes:
+            before = change.previous.get(name) if name in change.actions else attribute
+            if before is not None:
+                found[key] = Metadata(before.type, before.value)
     return found

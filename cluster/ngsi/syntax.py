@@ -88,12 +88,12 @@ def service_paths(header: str) -> tuple[str, ...]:
     if len(paths) > PATHS_MAX:
         raise NgsiError(f"Fiware-ServicePath lists {len(paths)} paths, the limit is {PATHS_MAX}")
     for path in paths:
-        if not path or not _PATH.fullmatch(path.rstrip("/")):
+        if not path or not _PATH.fullmatch(path.removesuffix("/")):
             raise NgsiError(
                 f"Fiware-ServicePath has the path {path[:64]!r}; a path starts with / and has at most 10 levels, "
                 "each of 1 to 50 letters, digits and underscores"
             )
-    return tuple(path.rstrip("/") or "/" for path in paths)
+    return tuple(path.removesuffix("/") or "/" for path in paths)
 
 
 def in_paths(path: str, wanted: tuple[str, ...]) -> bool:

@@ -92,7 +92,9 @@ class Trigger:
             names = change.changed + change.metadata_changed if condition.notify_on_metadata_change else change.changed
         else:
             return False
-        return any(not condition.attrs or name in condition.attrs for name in names)
+        notify = self.subscription.definition.notification
+        is_empty = notify.only_changed_attrs and notify.attrs and {"*", *names}.isdisjoint(notify.attrs)
+        return not is_empty and any(not condition.attrs or name in condition.attrs for name in names)
 
 
 class Triggers:

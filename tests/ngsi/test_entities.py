@@ -74,7 +74,7 @@ async def test_geographical_queries_sort_by_distance_and_refuse_areas(api, hook,
     for id, latitude in (("far", 40.5), ("near", 40.41), ("away", 45)):
         place = {"type": "geo:json", "value": {"type": "Point", "coordinates": [-3.7, latitude]}}
         await api.ok("POST /v2/entities", {"id": id, "location": place})
-    around = "georel=near;maxDistance:20000&geometry=point&coords=40.4,-3.7"
+    around = "georel=near;maxDistance:20000&geometry=point&coords=40.4,-3.7&orderBy=geo:distance"
     assert await ids(api, around) == ["near", "far"]
     assert await ids(api, "georel=coveredBy&geometry=polygon&coords=40,-4;40,-3;40.45,-3;40.45,-4;40,-4") == ["near"]
     assert await ids(api, "georel=disjoint&geometry=box&coords=41,-3;40,-4") == ["away"]
