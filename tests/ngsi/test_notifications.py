@@ -2,7 +2,10 @@
 
 import asyncio
 import json
+import re
+import shlex
 
+from tests.manual import blocks, marked
 from tests.ngsi.serving import endpoint, eventually, ngsi_api, scenario
 
 
@@ -27,7 +30,8 @@ async def test_a_notification_has_the_whole_entity_and_the_headers(api, hook, br
     await api.upsert("R1", headers={**scope, "Fiware-Correlator": "c1"}, t=22)
     received = await hook.next()
     changed = {"previousValue": {"type": "Number", "value": 21}, "actionType": {"type": "Text", "value": "update"}}
-    t, h = {"type": "Number", "value": 22, "metadata": changed}, {"type": "Number", "value": 50, "metadata": {}}
+    t = {"type": "Number", "value": 22, "metadata": changed}
+    h = {"type": "Number", "value": 50, "metadata": {"previousValue": {"type": "Number", "value": 50}}}
     assert json.loads(received.body) == {
         "subscriptionId": path[-24:],
         "data": [{"id": "R1", "type": "Room", "t": t, "h": h}],
@@ -41,13 +45,13 @@ async def test_close_updates_are_all_notified_in_order_despite_dead_endpoints(ap
     async with endpoint() as hanging, endpoint() as failing:
         hanging.status, failing.status = None, 503
         paths = [await api.subscribe(one.url) for one in (hanging, failing, hook)]
-        rooms = [{"id": "R1", "n": n} for n in range(300)]
+        rooms = [{"id": "R1", "n": n} for n in range(40)]
         await api.ok("POST /v2/op/update?options=keyValues", {"actionType": "append", "entities": rooms})
-        assert await hook.values("n", 300) == list(range(300))
+        assert await hook.values("n", 40) == list(range(40))
         assert "503" in (await statistics(api, paths[1], "failsCounter"))["lastFailureReason"]
         assert hanging.attempted.is_set()
         failing.status = 200
-        assert await failing.values("n", 300) == list(range(300))
+        assert await failing.values("n", 40) == list(range(40))
 
 
 @scenario
@@ -139,3 +143,13 @@ async def test_a_rejected_notification_is_counted_and_failures_deactivate(api, h
         return (await api.ok(f"GET {path}"))["status"] == "inactive"
 
     await eventually(is_inactive)
+
+
+@scenario
+async def test_the_example_in_the_manual(api, hook, broker):
+    for line in re.split(r"^curl ", blocks(marked("how-to/connect-fiware.md", "example"), "sh")[0], flags=re.M)[1:]:
+        url, *options = shlex.split(line.replace("http://localhost:8668/v2/notify", hook.url))
+        method, body = ("POST", options[-1].encode()) if options else ("GET", None)
+        found = await api.ok(f"{method} {url.removeprefix('localhost:1026')}", body)
+    assert found == [{"id": "Station:28", "type": "Station", "no2": 45.5}]
+    assert (await hook.next()).entity["no2"]["value"] == 45.5

@@ -1,0 +1,154 @@
+"""Restarts, kills and full queues."""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import random
+import sys
+
+import aiohttp
+import pytest
+
+from tests.edge_broker import edge_broker
+from tests.ngsi.serving import PATIENCE_S, Api, endpoint, ngsi_api
+
+
+def test_the_server_outlives_a_restart_of_its_cluster_but_not_a_reset(tmp_path):
+    async def run():
+        async with contextlib.AsyncExitStack() as stack, endpoint() as hook:
+            async with edge_broker(tmp_path) as broker:
+                api = await stack.enter_async_context(ngsi_api(broker.config))
+                await api.subscribe(hook.url)
+            waiting = asyncio.create_task(api.upsert("R1", n=1))
+            async with edge_broker(tmp_path, layers={"connection_points": 2}) as broker:
+                await waiting
+                await api.upsert("R1", n=2)
+                assert await hook.values("n", 2) == [1, 2]
+            for file in tmp_path.glob("*.db*"):
+                file.unlink()
+            async with edge_broker(tmp_path):
+                await asyncio.wait([api.maintenance], timeout=PATIENCE_S)
+                assert "reset" in str(api.maintenance.exception())
+                await stack.aclose()
+
+    asyncio.run(run())
+
+
+def test_updates_and_notifications_continue_while_connection_points_are_replaced(tmp_path):
+    async def run():
+        async with edge_broker(tmp_path) as broker, endpoint() as hook, ngsi_api(broker.config) as api:
+            await api.subscribe(hook.url)
+
+            async def scale():
+                await broker.admin.scale(connection_points=2)
+                await broker.admin.replace("connection_point", 0)
+
+            scaling, count = asyncio.create_task(scale()), 0
+            while not scaling.done() or count < 3:
+                await api.upsert(f"R{count % 3}", n=count)
+                count += 1
+            await scaling
+            assert sorted(await hook.values("n", count)) == list(range(count))
+            async with ngsi_api(broker.config) as second:
+                found = await second.ok("GET /v2/entities?options=values&orderBy=n")
+                assert found == [[count - 3], [count - 2], [count - 1]]
+
+    asyncio.run(run())
+
+
+def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
+    async def run():
+        sections = {"durable": {"queue_messages": 300}, "output": {"path": "output"}}
+        async with edge_broker(tmp_path, **sections) as broker, endpoint() as hook, ngsi_api(broker.config) as api:
+            hook.status = 503
+            path = await api.subscribe(hook.url)
+            rooms = [{"id": f"R{n % 50}", "n": n} for n in range(1000)]
+            await api.ok("POST /v2/op/update?options=keyValues", {"actionType": "append", "entities": rooms})
+            hook.status = 200
+            received = await hook.values("n", len(rooms))
+            assert sorted(received, key=lambda n: n % 50) == sorted(range(1000), key=lambda n: n % 50)
+            assert "lost" not in (await api.ok(f"GET {path}"))["notification"]
+
+    asyncio.run(run())
+
+
+class Command:
+    """A `kittiwake` command that prints its address when it is ready."""
+
+    def __init__(self, *arguments):
+        self.arguments, self.process = arguments, None
+
+    async def start(self):
+        self.process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "actors.cli", *self.arguments, stdout=asyncio.subprocess.PIPE
+        )
+        address = await asyncio.wait_for(self.process.stdout.readline(), 3 * PATIENCE_S)
+        assert address, f"kittiwake {self.arguments[0]} has exited"
+        return address.decode().strip()
+
+    async def kill(self):
+        if self.process is not None and self.process.returncode is None:
+            self.process.kill()
+            await self.process.communicate()
+
+
+@contextlib.asynccontextmanager
+async def processes(directory):
+    """Run `kittiwake edge` and `kittiwake ngsi`, and provide both commands and an Api."""
+    config = directory / "cluster.yaml"
+    free = {"port": 0}
+    sections = {"client_port": free, "mqtt": free, "ngsi": free, "metrics": {"enabled": False}}
+    config.write_text(json.dumps({"data_directory": "data", **sections}))
+    broker = Command("edge", str(config))
+    server = Command("ngsi", "--config", str(config), "--allow", "http://127.0.0.1:*")
+    try:
+        await broker.start()
+        async with aiohttp.ClientSession() as session:
+            yield broker, server, Api(session, await server.start())
+    finally:
+        await server.kill()
+        await broker.kill()
+
+
+@pytest.mark.slow
+def test_concurrent_updates_of_one_entity_survive_kills(tmp_path):
+    """Eight writers count up their own attributes of one entity, while the server and the broker are killed."""
+
+    async def run():
+        async with endpoint() as hook, processes(tmp_path) as (broker, server, api):
+            await api.subscribe(hook.url)
+            acknowledged, is_writing = {f"w{n}": 0 for n in range(8)}, True
+
+            async def write(name):
+                while is_writing:
+                    try:
+                        await api.upsert("R1", **{name: acknowledged[name] + 1})
+                        acknowledged[name] += 1
+                    except aiohttp.ClientError:
+                        await asyncio.sleep(0.02)
+
+            writers, rng = asyncio.gather(*map(write, acknowledged)), random.Random(1)
+            for victim in (server, broker) * 4:
+                target = sum(acknowledged.values()) + rng.randrange(20, 100)
+                while sum(acknowledged.values()) < target:
+                    assert not writers.done(), writers.result()
+                    await asyncio.sleep(0.001)
+                await victim.kill()
+                address = await victim.start()
+                api.url = address if victim is server else api.url
+            is_writing = False
+            await writers
+            await api.upsert("R1", end=True)
+            stored = await api.ok("GET /v2/entities/R1?options=keyValues")
+            assert all(stored[name] - count in (0, 1) for name, count in acknowledged.items())
+            # Apart from redeliveries, each notification must differ from the one before by one step of one writer.
+            states = []
+            while "end" not in (entity := (await hook.next()).entity):
+                states.append(tuple(entity.get(name, 0) for name in acknowledged))
+            states = [(0,) * 8, *dict.fromkeys(states)]
+            for before, after in itertools.pairwise(states):
+                assert sorted(new - old for old, new in zip(before, after, strict=True)) == [0] * 7 + [1]
+            assert states[-1] == tuple(stored[name] for name in acknowledged)
+
+    asyncio.run(run())

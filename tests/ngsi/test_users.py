@@ -1,0 +1,96 @@
+"""Logins, permissions and limits."""
+
+import asyncio
+import base64
+
+import yaml
+
+from cluster.users.secrets import made_secret, stored_secret
+from tests.edge_broker import edge_broker
+from tests.ngsi.serving import endpoint, eventually, ngsi_api
+
+ROLES = {
+    "operator": {"publish": "all", "receive": "all"},
+    "sensor": {"set": {"owner": "{user}"}, "publish": 'type == "Room"'},
+    "district": {"receive": "district == 3"},
+    "slow": {"publish": "all", "receive": "all", "limits": {"publications_per_s": 1}},
+}
+USERS = {"maria": "operator", "s1": "sensor", "s2": "sensor", "three": "district", "slow": "slow"}
+SECRET = made_secret(bytes(range(20)))
+
+
+def login(user, secret=SECRET):
+    return {"Authorization": "Basic " + base64.b64encode(f"{user}:{secret}".encode()).decode()}
+
+
+def write_users(directory, roles):
+    users = {name: {"role": role, "secrets": [str(stored_secret(SECRET))]} for name, role in USERS.items()}
+    path = directory / "users.yaml"
+    path.write_text(yaml.safe_dump({"roles": roles, "users": users}))
+    path.chmod(0o600)
+
+
+def with_users(test):
+    async def run(directory):
+        write_users(directory, ROLES)
+        async with edge_broker(directory) as broker, endpoint() as hook, ngsi_api(broker.config) as api:
+            await test(api, hook, directory)
+
+    return lambda tmp_path: asyncio.run(run(tmp_path))
+
+
+@with_users
+async def test_a_user_changes_only_what_the_role_may_publish(api, hook, directory):
+    upsert = "POST /v2/entities?options=upsert,keyValues"
+    assert (await api("GET /v2/entities")).status == 401
+    await api.upsert("R1", headers=login("s1"), owner="s2", t=1)
+    await api.ok("PATCH /v2/entities/R1/attrs?options=keyValues", {"t": 2}, **login("s1"))
+    for user, line, body, status in [
+        ("s1", upsert, {"id": "C1", "type": "Car"}, 403),
+        ("s1", "DELETE /v2/entities/R1/attrs/owner", None, 403),
+        ("s1", "GET /v2/entities/R1", None, 404),
+        ("s2", upsert, {"id": "R1", "type": "Room", "t": 9}, 403),
+        ("s2", "DELETE /v2/entities/R1", None, 404),
+        ("s2", "POST /v2/op/update", {"actionType": "replace", "entities": [{"id": "R1"}]}, 404),
+        ("three", upsert, {"id": "R3", "district": 3}, 403),
+    ]:
+        assert (await api(line, body, **login(user))).status == status, (user, line)
+    found = await api.ok("GET /v2/entities?options=keyValues", **login("maria"))
+    assert found == [{"id": "R1", "type": "Room", "owner": "s1", "t": 2}]
+
+
+@with_users
+async def test_queries_and_notifications_show_only_what_the_role_may_receive(api, hook, directory):
+    maria, three = login("maria"), login("three")
+    others = await api.subscribe(hook.url, headers=maria, status="inactive")
+    own = await api.subscribe(
+        hook.url, headers=three, notification={"attrsFormat": "normalized", "metadata": ["previousValue"]}
+    )
+    assert (await api(f"DELETE {others}", **three)).status == 404
+    assert [one["id"] for one in await api.ok("GET /v2/subscriptions", **three)] == [own[-24:]]
+    await api.upsert("hidden", "Secret", maria, district=2)
+    await api.upsert("moved", headers=maria, district=2)
+    await api.upsert("moved", headers=maria, district=3)
+    assert await hook.values("district", 1) == [{"type": "Number", "value": 3, "metadata": {}}]
+    assert await api.ok("GET /v2/entities?options=values", **three) == [[3]]
+    assert await api.ok("GET /v2/types?options=values", **three) == ["Room"]
+    assert (await api("DELETE /v2/entities/moved", **three)).status == 403
+
+    write_users(directory, ROLES | {"district": {"receive": "district == 22"}})
+
+    async def is_changed():
+        return await api.ok("GET /v2/entities", **three) == []
+
+    await eventually(is_changed)
+    for district in (3, 22):
+        await api.upsert("moved", headers=maria, district=district, n=1)
+    assert (await hook.next()).entity["district"]["value"] == 22
+
+
+@with_users
+async def test_a_batch_counts_against_the_rate_limit(api, hook, directory):
+    batch = {"actionType": "append", "entities": [{"id": f"E{n}"} for n in range(100)]}
+    await api.ok("POST /v2/op/update", batch, **login("slow"))
+    refused = await api("POST /v2/entities", {"id": "late"}, **login("slow"))
+    assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
+    await api.ok("POST /v2/entities", {"id": "late"}, **login("maria"))
