@@ -35,6 +35,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     "Run a cluster": (
         CommandEntry("up", "broker", "Start a cluster and keep it running."),
         CommandEntry("edge", "edge", "Run a broker in one process, for a gateway."),
+        CommandEntry("link", "link", "Forward readings to another cluster or MQTT broker."),
         CommandEntry("stop", "stop", "Stop a running cluster."),
         CommandEntry("status", "status", "Show the state of a running cluster."),
         CommandEntry("top", "top", "Watch a running cluster."),

@@ -30,7 +30,7 @@ FLOORS = (
     ("conditions", "payloads", "interest"),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),
     ("users", "readings", "uplink"),
-    ("ngsi", "connection_point", "access_point", "matcher", "exit_point", "coordinator"),
+    ("ngsi", "links", "connection_point", "access_point", "matcher", "exit_point", "coordinator"),
     ("role", "output", "sdk", "cluster"),
     ("fence", "testing", "spark"),
     ("autoscaler",),

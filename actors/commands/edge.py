@@ -7,6 +7,7 @@ import gc
 import logging
 import sys
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -27,6 +28,17 @@ if TYPE_CHECKING:
 
 YOUNG_OBJECTS = 20_000
 """The garbage collector's first threshold, as in the slices of a cluster."""
+
+max_cut_option = click.option(
+    "--max-cut",
+    type=DurationType(),
+    default="1h",
+    show_default=True,
+    help="The longest outage of the uplink that counts as healthy.",
+)
+retry_option = click.option(
+    "--retry", is_flag=True, help="Queue them again, for example after the user's role has been changed."
+)
 
 
 class RunsByDefault(click.Group):
@@ -128,13 +140,7 @@ async def _serve(site: Site, fresh: bool) -> None:
 @edge.command(short_help="Show the uplink, the outbox and the counters.")
 @cluster_option
 @json_option
-@click.option(
-    "--max-cut",
-    type=DurationType(),
-    default="1h",
-    show_default=True,
-    help="The longest outage of the uplink that counts as healthy.",
-)
+@max_cut_option
 @click.pass_context
 def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: float) -> None:
     """Show the uplink of the broker on this machine. `kittiwake status` shows the broker itself.
@@ -153,26 +159,26 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
 @cluster_option
 def sent(config_path: str | None) -> None:
     """Print the last 100 readings that the running uplink has sent, as they left, as JSON lines."""
-    for document in _ask(config_path, "sent"):
-        click.echo(msgspec.json.encode(document))
+    print_readings(chosen_config(config_path).directory, "sent")
 
 
 @edge.command(short_help="Print or retry the readings that upstream has refused.")
 @cluster_option
-@click.option("--retry", is_flag=True, help="Queue them again, for example after the user's role has been changed.")
+@retry_option
 def refused(config_path: str | None, retry: bool) -> None:
     """Print the readings that upstream has refused, before the privacy rules and with the reason, as JSON lines."""
-    if retry:
-        click.echo(f"{plural(_ask(config_path, 'retry'), 'reading')} queued again")
-        return
-    for document in _ask(config_path, "refused"):
-        click.echo(msgspec.json.encode(document))
+    print_readings(chosen_config(config_path).directory, "retry" if retry else "refused")
 
 
-def _ask(config_path: str | None, request: str) -> Any:
+def print_readings(directory: Path, request: str) -> None:
+    """Print an uplink's answer to the request `sent`, `refused` or `retry`."""
     from actors.edge.control import ask_uplink
 
-    return ask_uplink(chosen_config(config_path).directory, request)
+    answer = ask_uplink(directory, request)
+    for line in (
+        [f"{plural(answer, 'reading')} queued again"] if request == "retry" else map(msgspec.json.encode, answer)
+    ):
+        click.echo(line)
 
 
 @edge.command(short_help="Check a file, and show what would leave of a reading.")

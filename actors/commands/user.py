@@ -116,7 +116,8 @@ def add(
 ) -> None:
     """Add a user and print the generated secret to stdout. The secret cannot be shown again.
 
-    Adding the first user creates users.yaml with the roles operator (all permissions), publisher and subscriber.
+    Adding the first user creates users.yaml with the roles operator (all permissions), publisher, subscriber, edge
+    and link.
 
     \b
     kittiwake user add pza-espana --role publisher

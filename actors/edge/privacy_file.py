@@ -33,16 +33,19 @@ def site_salt(directory: Path) -> bytes:
 class PrivacyFile:
     """The privacy rules in a file. Without a file, or without the section at the start, everything may leave.
 
+    Args:
+        needs_section: Whether a file without the section is invalid from the start.
+
     Attributes:
         settings: The last valid section, or None if there has been none.
         error: Why the file's present section is not in force, or "" if it is.
     """
 
-    def __init__(self, path: Path | None) -> None:
+    def __init__(self, path: Path | None, *, needs_section: bool = False) -> None:
         self._path = path
         self.settings: PrivacySettings | None = None if path else PrivacySettings()
         self.error = ""
-        self._needs_section = False
+        self._needs_section = needs_section
         self._privacy: Privacy | None = None
         if path is not None:
             self._read(path)

@@ -158,7 +158,7 @@ class MqttPublishing:
             return True
         if self._packed is not None and self._packed[0] is packet:
             data, self._packed = self._packed[1], None
-        data = data or self._pack(packet)
+        data = data or publication_of(packet, self._settings, self._payloads)
         if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
             self._repeat(packet, data, earlier, receipts)
             return True
@@ -238,26 +238,6 @@ class MqttPublishing:
         again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet))
         self._link.to_broker.append(PublishAgain(self._repeating[0], again))
         receipts.await_acknowledgement(packet)
-
-    def _pack(self, packet: PublishPacket) -> bytes:
-        """Encode a message as a publication. The payload's attributes are omitted if they make it too large."""
-        settings = self._settings
-        if packet.properties is NO_PROPERTIES:
-            carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
-        else:
-            carried = content_attributes(_content(packet), settings.string_bytes)
-        if len(carried) < settings.attributes:
-            content_type = packet.properties.content_type
-            data = _encode(
-                carried | self._payloads.attributes(packet.topic, packet.payload, len(carried), content_type)
-            )
-            if len(data) <= settings.publication_bytes:
-                return data
-            self._payloads.record_too_large(packet.topic, packet.payload)
-            data = _encode({**carried, "topic": packet.topic})
-            if len(data) <= settings.publication_bytes:
-                return data
-        raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
 
     def merge(self, frames: list[ClientFrame]) -> Iterator[ClientFrame]:
         """Yield the frames for the broker, merging adjacent publications with the same options into batches.
@@ -401,7 +381,7 @@ class MqttPublishing:
             self._log("will refused", will.topic, _RESERVED)
             return
         packet = PublishPacket(will.topic, will.payload, will.qos, will.retain, properties=will.properties)
-        self._will = packet, self._pack(packet)
+        self._will = packet, publication_of(packet, self._settings, self._payloads)
 
     def check_will(self, authorise: Callable[[bytes], object]) -> None:
         """Log a refusal if the client is not permitted to publish its will.
@@ -433,6 +413,27 @@ class MqttPublishing:
             return []
         (packet, data), self._will = self._will, None
         return [PublishAgain(0, DetachedPublication(instance, self._next, data, *_validity(packet)))]
+
+
+def publication_of(packet: PublishPacket, settings: MqttSettings, payloads: PayloadReader) -> bytes:
+    """Encode a message as a publication. The payload's attributes are omitted if they make it too large.
+
+    Raises ViolationError if it is too large even without them.
+    """
+    if packet.properties is NO_PROPERTIES:
+        carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
+    else:
+        carried = content_attributes(_content(packet), settings.string_bytes)
+    if len(carried) < settings.attributes:
+        content_type = packet.properties.content_type
+        data = _encode(carried | payloads.attributes(packet.topic, packet.payload, len(carried), content_type))
+        if len(data) <= settings.publication_bytes:
+            return data
+        payloads.record_too_large(packet.topic, packet.payload)
+        data = _encode({**carried, "topic": packet.topic})
+        if len(data) <= settings.publication_bytes:
+            return data
+    raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
 
 
 def _merged(batch: list[Publish]) -> Publish:

@@ -27,6 +27,9 @@ NEW_FILE: Final = f"""\
 # Who may use this broker, and for what. `kittiwake user` adds and changes users; roles are written here.
 # A change holds as soon as the file is saved.
 {STANDARD_ROLES}
+  # For `kittiwake edge`, which receives the topics below its user's name, and for `kittiwake link`:
+  edge: {{publish: all, receive: 'topic starts_with "{{user}}/"', carry: true, interest: filter}}
+  link: {{publish: all, receive: none, carry: true, interest: filter}}
   # A permission can be a filter, in which {{user}} is the user's name:
   # sensor: {{set: {{station: "{{user}}"}}, publish: kind == "air", receive: none}}
   # district-3: {{publish: none, receive: district == 3 and public == true}}

@@ -36,6 +36,11 @@ _TYPES: Final = (str, str, int, int, float)
 ORIGIN_NAMES: Final = tuple(f"origin.{field}" for field in Origin._fields)
 
 
+def link_id(cluster: str) -> str:
+    """Return the client id with which a cluster's link logs in at another cluster, which prefixes the user name."""
+    return f"/link/{cluster}"
+
+
 def origin_attributes(origin: Origin) -> dict[str, Any]:
     """Encode an origin as attributes."""
     return {name: value for name, value in zip(ORIGIN_NAMES, origin, strict=True) if value is not None}

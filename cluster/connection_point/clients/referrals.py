@@ -16,7 +16,7 @@ Only clients that neither publish nor define conditions are referred, because th
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Collection
 
 from cluster.connection_point.records import Connection, Refusal
 from cluster.connection_point.state.clock import Clock
@@ -24,6 +24,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.messages import ReferralQuotas, Referred
 from cluster.users.template import NONE
 from cluster.wire.frames import Bye, Hello
+from cluster.wire.origin import link_id
 
 PENDING_MS = 5000
 """How long a referred client counts against the quota before it has opened its ticket."""
@@ -37,8 +38,10 @@ class Referrals:
     def __init__(self, clock: Clock, membership: Membership) -> None:
         self._clock = clock
         self._membership = membership
-        self.is_fed_by: Callable[[str], bool] = lambda _: True
-        """Returns whether a link from the cluster with this id is connected."""
+        self.announcers: Collection[str] = ()
+        """The client ids of all the cluster's announced sources, which include its connected links."""
+        self._link = ""
+        """The client id of the link that was found last, which saves a search."""
         self._quotas: dict[str, int] = {}
         self._until_ms = 0
         self._tickets: dict[int, str] = {}
@@ -61,7 +64,7 @@ class Referrals:
         if referral is None or hello.durable:
             return
         if referral.referrer:
-            if not self.is_fed_by(referral.referrer):
+            if not self._is_fed_by(referral.referrer):
                 raise Refusal("partner", f"no link from {referral.referrer!r} feeds this cluster")
         elif referral.served_by:
             self._tickets[connection.number] = referral.served_by
@@ -69,6 +72,12 @@ class Referrals:
             self._arrived(referral.served_by)
         elif referral.subscribes_only or connection.permission.publishes == connection.permission.defines == NONE:
             self._refer(referral.declined)
+
+    def _is_fed_by(self, cluster: str) -> bool:
+        suffix = link_id(cluster)
+        if not (self._link.endswith(suffix) and self._link in self.announcers):
+            self._link = next((one for one in self.announcers if one.endswith(suffix)), "")
+        return bool(self._link)
 
     def _refer(self, declined: list[str]) -> None:
         if declined:

@@ -51,13 +51,13 @@ def test_the_first_user_comes_with_a_file_that_has_roles(path: Path) -> None:
     result = user("add", "anna")
     assert (result.exit_code, result.stderr) == (
         1,
-        "Error: which role? A new file has operator, publisher, subscriber\n",
+        "Error: which role? A new file has operator, publisher, subscriber, edge, link\n",
     )
     assert not path.exists()
     result = user("add", "anna", "--role", "operator")
     assert result.exit_code == 0
     (secret,) = result.stdout.splitlines()
-    assert f"{path} is new, with the roles operator, publisher, subscriber" in result.stderr
+    assert f"{path} is new, with the roles operator, publisher, subscriber, edge, link" in result.stderr
     assert f"written to {path}; it takes effect when the cluster starts" in result.stderr
     (stored,) = one(path, "anna").secrets
     assert parse_secret(stored).matches(secret)
@@ -69,10 +69,13 @@ def test_the_first_user_comes_with_a_file_that_has_roles(path: Path) -> None:
     ("words", "said"),
     [
         (("add", "anna", "--role", "operator"), "anna is a user already; `kittiwake user rotate anna`"),
-        (("add", "eva", "--role", "boss"), "there is no role 'boss'. {path} has operator, publisher, subscriber"),
+        (
+            ("add", "eva", "--role", "boss"),
+            "there is no role 'boss'. {path} has operator, publisher, subscriber, edge, link",
+        ),
         (("add", "e\tv", "--role", "operator"), "a user name has 1 to 256 bytes of printable text"),
         (("add", "eva", "--role", "operator", "--password"), "a password has 8 characters at least"),
-        (("role", "anna", "boss"), "there is no role 'boss'. {path} has operator, publisher, subscriber"),
+        (("role", "anna", "boss"), "there is no role 'boss'. {path} has operator, publisher, subscriber, edge, link"),
         (("role", "ana", "operator"), "there is no user 'ana'. Did you mean anna?"),
         (("rotate", "xyz"), "there is no user 'xyz'. `kittiwake user list` shows them."),
         (("remove", "anna"), "anna is the last user. `kittiwake user disable anna` keeps everybody out"),

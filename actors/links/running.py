@@ -1,0 +1,127 @@
+"""Runs a link: one uplink, or two if topics also come back from an MQTT broker or go back to it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from actors.edge.control import UplinkReport, serving_uplink
+from actors.edge.privacy_file import PrivacyFile, site_salt
+from actors.links.brokers import Broker, broker_of, cluster_id
+from actors.uplink.connection import uptime_us
+from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
+from actors.uplink.running import RunningUplink, running_uplink
+from cluster.config import Config
+from cluster.errors import ConfigError
+from cluster.links.directions import Direction, Link, LinkOptions
+from cluster.metrics.series import Series
+from cluster.mqtt.payloads import PayloadReader
+from cluster.uplink.metrics import uplink_series
+from cluster.uplink.privacy.rules import Privacy
+from cluster.uplink.reading import NoPrivacyRules, PrivacyRules
+from cluster.uplink.settings import BrokerSettings, OutboxSettings
+
+
+def links_directory() -> Path:
+    """Return the folder that holds the data directories of links by default."""
+    return Config().directory.parent / "links"
+
+
+@dataclass(frozen=True, slots=True)
+class LinkSettings:
+    """Everything that `kittiwake link` is given.
+
+    Attributes:
+        name: Names the other end in client ids and in the default directory. "" uses its host and port.
+        rules: A file with a section `privacy`, which applies from the source to the destination.
+    """
+
+    source: BrokerSettings
+    destination: BrokerSettings
+    options: LinkOptions = field(default_factory=LinkOptions)
+    outbox: OutboxSettings = field(default_factory=OutboxSettings)
+    payloads: PayloadReader = field(default_factory=PayloadReader)
+    name: str = ""
+    directory: Path | None = None
+    rules: Path | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RunningLink:
+    source: Broker
+    destination: Broker
+    directory: Path
+    rules: PrivacyFile
+    forward: RunningUplink
+    back: RunningUplink | None
+
+    def status(self) -> UplinkReport:
+        names = self.source.dialer.name, self.destination.dialer.name
+        return UplinkReport(*names, self.forward.status(), self.back and self.back.status(), self.rules.problems())
+
+    def series(self) -> Iterator[Series]:
+        return uplink_series({"up": self.forward.status()} | ({"down": self.back.status()} if self.back else {}))
+
+    async def subscribed(self) -> None:
+        """Wait until each source keeps readings for the link."""
+        for uplink in filter(None, (self.forward, self.back)):
+            await uplink.subscribed()
+
+
+@contextlib.asynccontextmanager
+async def running_link(settings: LinkSettings, report: Callable[[str], None]) -> AsyncIterator[RunningLink]:
+    """Run a link while the context lasts. It starts as soon as its own cluster has been reached.
+
+    Args:
+        report: Receives messages about the file of privacy rules.
+
+    Raises:
+        ConfigError: The settings are invalid or contradict each other.
+        StoreError: The outbox cannot be opened, for example because the same link is already running.
+    """
+    source, destination = broker_of(settings.source), broker_of(settings.destination)
+    settings.options.check(from_mqtt=source.is_mqtt, to_mqtt=destination.is_mqtt)
+    own, other = (destination, source) if source.is_mqtt else (source, destination)
+    rules = PrivacyFile(settings.rules, needs_section=True)
+    if rules.error:
+        raise ConfigError(rules.error)
+    link = Link(await cluster_id(own.dialer), settings.name or other.name, settings.options)
+    from_mqtt = partial(link.from_mqtt, settings.payloads, time.time_ns() // 1000 - uptime_us())
+    forward = from_mqtt() if source.is_mqtt else link.to_mqtt() if destination.is_mqtt else link.to_cluster()
+    folder = f"{link.cluster}-{'from' if source.is_mqtt else 'to'}-{re.sub(r'[^A-Za-z0-9.-]+', '-', link.name)}"
+    directory = settings.directory or links_directory() / folder
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    compile_rules = partial(Privacy, salt=site_salt(directory), payloads=settings.payloads)
+    async with contextlib.AsyncExitStack() as stack:
+
+        async def start(
+            file: str, one: Direction, ends: tuple[Broker, Broker], privacy: PrivacyRules | None
+        ) -> RunningUplink:
+            uplink = running_uplink(
+                directory / file,
+                replace(settings.outbox, send="all" if one.sends_all else "wanted"),
+                one.route,
+                source=one.source,
+                source_dialer=ends[0].dialer,
+                destination=one.destination,
+                destination_dialer=ends[1].dialer,
+                privacy=privacy,
+            )
+            return await stack.enter_async_context(uplink)
+
+        up, back = await start(OUTBOX_FILE, forward, (source, destination), rules.compiled(compile_rules)), None
+        if settings.options.back_topics:
+            reverse = link.to_mqtt(is_back=True) if source.is_mqtt else from_mqtt(is_back=True)
+            back = await start(INBOX_FILE, reverse, (destination, source), NoPrivacyRules())
+        running = RunningLink(source, destination, directory, rules, up, back)
+        await stack.enter_async_context(serving_uplink(directory, up, running.status))
+        stack.callback(asyncio.create_task(rules.follow(compile_rules, up.set_privacy, report)).cancel)
+        yield running

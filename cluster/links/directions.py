@@ -1,0 +1,229 @@
+"""Assembles the uplink for one direction of a link, and keeps readings and interest from going in circles.
+
+**Readings.** A link adds `origin.cluster` to what it forwards, and subscribes only to readings that lack it. A reading
+therefore crosses at most one link, and a full mesh delivers it once to every cluster.
+
+**Interest.** A link announces to its destination that all its readings have `origin.cluster`. No link's subscription
+can match such a reading, so it never counts as interest for another link. Otherwise the links of a ring would keep each
+other subscribed after the last real subscriber has left. It does count for sensors and edges, which it wakes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import product
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cluster.errors import ConfigError, FilterError
+from cluster.language import Filter, normal_matches
+from cluster.language.tree import Tree, all_of, any_of, comparison, kind_test
+from cluster.links.mqtt_ends import MqttDestination, MqttSource, key_by_topic
+from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.reasons import ViolationError
+from cluster.mqtt.topics import check_topic_filter, filter_of_topics, is_topic, topic_matches, topic_of_client
+from cluster.uplink.destination import PublishingDestination
+from cluster.uplink.ends import Destination, Source
+from cluster.uplink.forms import Route
+from cluster.uplink.reading import Reading
+from cluster.uplink.source import WANTED, SubscribingSource
+from cluster.wire import frames
+from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, origin_attributes
+from cluster.wire.results import PUBLISHER_PREFIX
+
+NOT_FORWARDED: Final[Tree] = kind_test(ORIGIN_CLUSTER, "missing")
+
+
+class Direction(NamedTuple):
+    """The parts of the uplink that forwards in one direction."""
+
+    source: Source
+    destination: Destination
+    route: Route
+    sends_all: bool
+    """Whether everything that the source delivers is sent, and not only what is wanted."""
+
+
+@dataclass(frozen=True, slots=True)
+class LinkOptions:
+    """What a link forwards. The help of `kittiwake link` describes the options."""
+
+    filter: Filter | None = None
+    topics: Sequence[str] = ()
+    back_topics: Sequence[str] = ()
+    retained: Filter | None = None
+    sends_all: bool = False
+    prefix: str = ""
+    """Text to put before the topics, which ends with a slash, or ""."""
+    mqtt_version: int = 5
+    """4 for MQTT 3.1.1, or 5."""
+    session_s: int = 86_400
+
+    def check(self, *, from_mqtt: bool, to_mqtt: bool) -> None:
+        """Raise ConfigError unless the options suit these ends."""
+        mistakes = {
+            "one end of a link must be a Kittiwake cluster": from_mqtt and to_mqtt,
+            "a link from an MQTT broker needs --topic; '#' takes every topic": from_mqtt and not self.topics,
+            "an MQTT broker cannot apply --filter; use --topic, or `readings` in --rules": from_mqtt and self.filter,
+            "--retained is for links between clusters; with an MQTT broker, retained messages always stay retained": (
+                (from_mqtt or to_mqtt) and self.retained
+            ),
+            "--back-topic is for an MQTT broker; between clusters, each one runs a link to the other": (
+                self.back_topics and not (from_mqtt or to_mqtt)
+            ),
+            f"--prefix {self.prefix!r} cannot begin a topic; it must have no wildcard, and no leading $": (
+                self.prefix and (not is_topic(self.prefix) or self.prefix.startswith("$"))
+            ),
+        }
+        if mistake := next((text for text, is_made in mistakes.items() if is_made), ""):
+            raise ConfigError(mistake)
+        for topic in (*self.topics, *self.back_topics):
+            try:
+                check_topic_filter(topic)
+            except ViolationError as error:
+                raise ConfigError(f"the topic filter {topic!r} is invalid: {error.text}") from error
+        try:
+            _text(_within(self.filter, () if from_mqtt else self.topics))
+        except FilterError as error:
+            hint = "; a reading crosses only one link" if self.filter and ORIGIN_CLUSTER in self.filter.text else ""
+            raise ConfigError(f"--filter and --topic: {error.reason}{hint}") from error
+        if self.mqtt_version < 5:
+            # With a prefix, the forward topics gain it and the backward ones lose it, so compare them with the prefix.
+            for forward, back in product(self.topics or ["#"], self.back_topics):
+                if _overlap((self.prefix + forward).split("/"), back.split("/")):
+                    raise ConfigError(
+                        f"the topics {self.prefix}{forward} and {back} overlap, and MQTT 3.1.1 cannot recognise a "
+                        "message that returns; use topics that do not overlap, or MQTT 5"
+                    )
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """Assembles the directions of one link.
+
+    Attributes:
+        cluster: The id of the link's own cluster, which is the source if both ends are clusters.
+        name: Names the other end, such as `valencia.example:7400`.
+    """
+
+    cluster: str
+    name: str
+    options: LinkOptions
+
+    def to_cluster(self) -> Direction:
+        """Forward what the subscribers of another cluster want.
+
+        A reading stays retained there only if it is always forwarded. Otherwise the destination would keep a stale
+        value, because it misses the updates while nobody there subscribes.
+        """
+        options = self.options
+        scope, retained, sends_all = _within(options.filter, options.topics), options.retained, options.sends_all
+        always = [scope] if sends_all else [] if retained is None else [all_of([scope, retained.tree])]
+        source = self._source(scope, always)
+        announced = _text(comparison(ORIGIN_CLUSTER, "==", self.cluster))
+        destination = PublishingDestination(link_id(self.cluster), asks_interest=True, announces=announced)
+
+        def select(reading: Reading) -> Reading | None:
+            if not _may_cross(reading, options.topics):
+                return None
+            if reading.is_notice:  # it withdraws only what this link has left retained
+                return reading if always else None
+            is_always = sends_all or (retained is not None and normal_matches(retained.normal_form, reading.attributes))
+            if not is_always and (reading.key or reading.valid_for_ms):
+                reading.key, reading.valid_for_ms = "", 0
+                reading.content = reading.content and replace(reading.content, retain=False)
+            return reading
+
+        return Direction(source, destination, Route(options.prefix, select=select, stamp=self._stamp), sends_all)
+
+    def to_mqtt(self, *, is_back: bool = False) -> Direction:
+        """Forward to an MQTT broker. With `is_back`, forward `back_topics`, and remove the prefix."""
+        options = self.options
+        topics = options.back_topics if is_back else options.topics
+        scope = _within(None if is_back else options.filter, topics)
+        source = self._source(scope, [scope])
+        route = Route(options.prefix, is_back, lambda one: one if _may_cross(one, topics) else None, key_by_topic)
+        return Direction(source, MqttDestination(self._mqtt_id("out"), options.mqtt_version, self.cluster), route, True)
+
+    def from_mqtt(self, payloads: PayloadReader, epoch_us: int, *, is_back: bool = False) -> Direction:
+        """Forward from an MQTT broker, except for the cluster's own readings. See `MqttSource` and `to_mqtt`."""
+
+        def select(reading: Reading) -> Reading | None:
+            return None if _claimed_origin(reading) == self.cluster else reading
+
+        def stamp(reading: Reading) -> None:
+            reading.attributes[ORIGIN_CLUSTER] = _claimed_origin(reading) or f"mqtt:{self.name}"
+
+        options = self.options
+        topics = options.back_topics if is_back else options.topics
+        source = MqttSource(self._mqtt_id("in"), options.mqtt_version, topics, payloads, options.session_s, epoch_us)
+        destination = PublishingDestination(f"/link/from/{self._short_name}", compress=False, asks_interest=False)
+        return Direction(source, destination, Route(options.prefix, is_back, select, stamp), True)
+
+    def _stamp(self, reading: Reading) -> None:
+        identity = (reading.publisher, reading.instance, reading.sequence) if reading.publisher else (None, None, None)
+        for name, value in origin_attributes(Origin(self.cluster, *identity, reading.time_us / 1e6)).items():
+            reading.attributes.setdefault(name, value)
+
+    def _source(self, scope: Tree, always: list[Tree]) -> Source:
+        client_id, also = f"/link/to/{self._short_name}", [_text(one) for one in always]
+        return _LinkSource(client_id, _text(scope), keeps_all=False, also=also, expires_s=self.options.session_s)
+
+    @property
+    def _short_name(self) -> str:
+        return self.name if len(self.name.encode()) <= 60 else sha256(self.name.encode()).hexdigest()[:16]
+
+    def _mqtt_id(self, direction: str) -> str:
+        """Return a client id of 23 letters and digits, which every MQTT broker must accept."""
+        return "kittiwake" + sha256(f"{self.cluster} {self.name} {direction}".encode()).hexdigest()[:14]
+
+
+class _LinkSource(SubscribingSource):
+    def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
+        """Ask for no retained readings when the interest changes, because they would arrive as live ones again."""
+        frame = super()._subscribe_frame(request, number, text, wakes=wakes)
+        return replace(frame, initial=frames.INITIAL_NONE) if number == WANTED else frame
+
+
+def _within(scope: Filter | None, topics: Sequence[str]) -> Tree:
+    """Return the filter for the readings that a link may take from its own cluster."""
+    trees = [
+        NOT_FORWARDED,
+        *([scope.tree] if scope else []),
+        *([any_of([*map(filter_of_topics, topics)])] if topics else []),
+    ]
+    return all_of(trees)
+
+
+def _text(tree: Tree) -> str:
+    return Filter.from_tree(tree).text
+
+
+def _may_cross(reading: Reading, topics: Sequence[str]) -> bool:
+    """Apply the tests that a subscription cannot express.
+
+    The result of a condition stays, because its permissions refer to the users of its own cluster.
+    """
+    if reading.publisher.startswith(PUBLISHER_PREFIX):
+        return False
+    topic = reading.attributes.get("topic")
+    topic = topic if isinstance(topic, str) else topic_of_client(reading.publisher)
+    return not topics or reading.is_notice or any(topic_matches(one, topic) for one in topics)
+
+
+def _claimed_origin(reading: Reading) -> str:
+    """Return the cluster that an MQTT message names as its origin, or ""."""
+    return dict(reading.content.user_property).get(ORIGIN_CLUSTER, "") if reading.content else ""
+
+
+def _overlap(one: list[str], other: list[str]) -> bool:
+    """Return whether a topic can match both topic filters, which are given as lists of levels."""
+    for left, right in zip(one, other, strict=False):
+        if "#" in (left, right):
+            return True
+        if left != right and "+" not in (left, right):
+            return False
+    return one[len(other) :] + other[len(one) :] in ([], ["#"])

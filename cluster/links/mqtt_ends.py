@@ -1,0 +1,301 @@
+"""The ends of a link at another MQTT broker: a subscriber and a publisher, both with QoS 1.
+
+MQTT cannot recognise a message that is sent again on a new connection, so these ends deliver at least once. With
+MQTT 5, a message carries the id of its cluster as the user property `origin.cluster`, by which a link in the opposite
+direction recognises it.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.mqtt.encoding import encode, encode_plain_puback
+from cluster.mqtt.link import MqttSettings
+from cluster.mqtt.packets import (
+    NO_PROPERTIES,
+    BrokenStream,
+    ConnackPacket,
+    ConnectPacket,
+    DisconnectPacket,
+    Packet,
+    PingreqPacket,
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    SubackPacket,
+    SubscribePacket,
+    TopicRequest,
+)
+from cluster.mqtt.payloads import PayloadReader, message_of
+from cluster.mqtt.publishing import publication_of
+from cluster.mqtt.reader import PacketReader
+from cluster.mqtt.reasons import Reason, ViolationError
+from cluster.mqtt.topics import is_topic, topic_matches, topic_of_client
+from cluster.uplink.ends import Arrival, Destination, End, Source
+from cluster.uplink.reading import Reading
+from cluster.wire.content import Content
+from cluster.wire.frames import UNTIL_UNPUBLISHED
+from cluster.wire.origin import ORIGIN_CLUSTER
+
+KEEP_ALIVE_S: Final = 20
+LOGIN_S: Final = 20
+PACKET_BYTES: Final = 256 << 20
+"""The largest packet that MQTT allows. With a lower limit, one large message would block a persistent session."""
+WINDOW: Final = 1000
+"""The maximum number of unacknowledged messages in each direction, unless the broker allows fewer."""
+ARRIVALS_MAX, ARRIVAL_BYTES_MAX = 50_000, 64 << 20
+"""Limits on the messages that wait for the disk. MQTT has no flow control for QoS 0."""
+_PACKET_IDS: Final = 65_535
+_UNNAMED: Final = "link"
+"""Stands for a publisher whose name the privacy rules hide."""
+_LIMITS: Final = MqttSettings()
+
+
+def _words(reason: Reason, properties: Properties = NO_PROPERTIES) -> str:
+    text = reason.name.lower().replace("_", " ")
+    return f"{text}: {properties.reason_string!r}" if properties.reason_string else text
+
+
+class _MqttEnd(End):
+    """The login and the keep-alive of an MQTT client. `version` is 4 for MQTT 3.1.1, or 5."""
+
+    def __init__(self, login: ConnectPacket) -> None:
+        super().__init__()
+        self._login = login
+        self._version = login.version
+        self._reader = PacketReader(PACKET_BYTES, version=login.version)
+        self._granted = NO_PROPERTIES
+        self._keep_alive_us = self._heard_us = self._pinged_us = 0
+
+    def connected(self, user: str, password: str, uptime_us: int) -> None:
+        self._reader = PacketReader(PACKET_BYTES, version=self._version)
+        self._heard_us = self._pinged_us = uptime_us
+        self._write(replace(self._login, username=user or None, password=password.encode() or None))
+
+    def _write(self, packet: Packet) -> None:
+        self.output.append(encode(packet, self._version))
+
+    def received(self, data: bytes, uptime_us: int) -> None:
+        self._heard_us = uptime_us
+        for packet in self._reader.feed(data):
+            if self.closing is not None:
+                return
+            if isinstance(packet, BrokenStream):
+                self.closing = f"the broker has sent invalid MQTT: {packet.text}"
+            elif isinstance(packet, DisconnectPacket):
+                self.closing = f"the broker has disconnected: {_words(packet.reason, packet.properties)}"
+            elif self.is_open:
+                self._handle(packet, uptime_us)
+            elif not isinstance(packet, ConnackPacket):
+                self.closing = "the broker has not answered the login with CONNACK"
+            elif packet.reason != Reason.SUCCESS:
+                is_old = packet.reason == Reason.UNSUPPORTED_PROTOCOL_VERSION
+                hint = "; try --mqtt-version 3.1.1" if is_old and self._version == 5 else ""
+                self.closing = f"the login is refused: {_words(packet.reason, packet.properties)}{hint}"
+            else:
+                self.is_open, self._granted = True, packet.properties
+                self._keep_alive_us = 1_000_000 * min(packet.properties.server_keep_alive or KEEP_ALIVE_S, KEEP_ALIVE_S)
+                self._opened(packet)
+
+    def tick(self, uptime_us: int) -> None:
+        patience_us = 2 * self._keep_alive_us if self.is_open else 1_000_000 * LOGIN_S
+        if uptime_us - self._heard_us > patience_us:
+            self.closing = f"nothing was heard of the broker for {patience_us // 1_000_000} s"
+        elif self.is_open and 2 * (uptime_us - self._pinged_us) >= self._keep_alive_us:
+            self._pinged_us = uptime_us
+            self._write(PingreqPacket())
+
+    @abstractmethod
+    def _opened(self, connack: ConnackPacket) -> None: ...
+
+    @abstractmethod
+    def _handle(self, packet: Packet, uptime_us: int) -> None: ...
+
+
+class MqttSource(_MqttEnd, Source):
+    """Subscribes to topics in a persistent session, and acknowledges each message when it is on disk.
+
+    Args:
+        payloads: Derives the attributes from the payloads.
+        expires_s: How long an MQTT 5 broker keeps the session while the link is away.
+        epoch_us: The Unix time minus the uptime, to date the messages.
+    """
+
+    def __init__(
+        self,
+        client_id: str,
+        version: int,
+        topics: Sequence[str],
+        payloads: PayloadReader,
+        expires_s: int,
+        epoch_us: int,
+    ) -> None:
+        properties = Properties(session_expiry_interval=expires_s, receive_maximum=WINDOW)
+        login = ConnectPacket(version=version, client_id=client_id, clean_start=False, keep_alive=KEEP_ALIVE_S)
+        super().__init__(replace(login, properties=properties))
+        self._topics = topics
+        self._payloads = payloads
+        self._epoch_us = epoch_us
+        self._unacknowledged: list[int] = []
+        self._bytes = 0
+
+    def _opened(self, connack: ConnackPacket) -> None:
+        if not (connack.session_present and self.is_subscribed):
+            requests = (TopicRequest(one, 1, retain_as_published=True, retain_handling=1) for one in self._topics)
+            self._write(SubscribePacket(1, tuple(requests)))
+
+    def _handle(self, packet: Packet, uptime_us: int) -> None:
+        if isinstance(packet, PublishPacket):
+            self._take(packet, uptime_us)
+        elif isinstance(packet, SubackPacket):
+            answers = zip(self._topics, packet.reasons, strict=False)
+            refused = [f"{topic} ({_words(reason)})" for topic, reason in answers if reason >= Reason.UNSPECIFIED_ERROR]
+            self.problem = f"the broker refuses the subscription to {', '.join(refused)}" if refused else ""
+            self.is_subscribed = not refused
+
+    def _take(self, packet: PublishPacket, uptime_us: int) -> None:
+        if len(self.arrivals) >= ARRIVALS_MAX or self._bytes > ARRIVAL_BYTES_MAX:
+            if packet.qos:
+                self.closing = "the outbox takes no messages, so the broker must keep them"
+            else:
+                self.lost += 1
+            return
+        # The session may still have the subscriptions of an earlier run.
+        if any(topic_matches(one, packet.topic) for one in self._topics):
+            try:
+                publication = publication_of(packet, _LIMITS, self._payloads)
+            except ViolationError:
+                self.lost += 1
+            else:
+                self._bytes += len(publication)
+                self.arrivals.append(Arrival(publication, "", 0, 0, self._epoch_us + uptime_us))
+        if packet.qos:
+            self._unacknowledged.append(packet.packet_id)
+        if not self.arrivals:
+            self.stored()
+
+    def stored(self) -> None:
+        self.output += map(encode_plain_puback, self._unacknowledged)
+        self._unacknowledged, self.arrivals, self._bytes = [], [], 0
+
+    def disconnected(self) -> None:
+        super().disconnected()
+        self._unacknowledged = []
+
+
+class MqttDestination(_MqttEnd, Destination):
+    """Publishes every reading that it is given, because an MQTT broker does not report what is wanted.
+
+    The key of a retained reading must be its topic; see `key_by_topic`.
+
+    Args:
+        origin: The id of the cluster that the readings come from.
+    """
+
+    def __init__(self, client_id: str, version: int, origin: str) -> None:
+        super().__init__(ConnectPacket(version=version, client_id=client_id, keep_alive=KEEP_ALIVE_S))
+        self._origin = (ORIGIN_CLUSTER, origin)
+        self._in_flight: dict[int, int | str] = {}
+        """The sequence number, or the withdrawn key, of each unacknowledged message by packet id, oldest first."""
+        self._withdrawals: deque[str] = deque()
+        """The keys whose withdrawal waits for the broker's flow control."""
+        self._packet_id = self._sent = 0
+
+    def _opened(self, connack: ConnackPacket) -> None:
+        self.knows_interest = True
+        if connack.properties.maximum_qos == 0:
+            self.closing = "the broker does not support QoS 1"
+
+    def disconnected(self) -> None:
+        super().disconnected()
+        self.knows_interest, self._sent = False, 0
+        self._in_flight.clear()
+        self._withdrawals.clear()
+
+    @property
+    def credit(self) -> int:
+        window = min(self._granted.receive_maximum or WINDOW, WINDOW)
+        return window - len(self._in_flight) if self.is_open and self.closing is None else 0
+
+    def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
+        readings = readings[: self.credit]
+        for sequence, reading in enumerate(readings, first_sequence):
+            self._sent = sequence
+            if reading is None:
+                self.refused[sequence] = "it may no longer leave"
+            elif not reading.is_withdrawal:  # which `withdraw` sends
+                packet = self._packet_of(reading)
+                if packet.retain and self._granted.retain_available == 0:
+                    packet, self.not_retained[sequence] = replace(packet, retain=False), "the broker retains nothing"
+                if reason := self._publish(packet, sequence):
+                    self.refused[sequence] = reason
+        self._advance()
+        return len(readings)
+
+    def withdraw(self, key: str) -> None:
+        if is_topic(key) and self._granted.retain_available != 0:
+            self._withdrawals.append(key)
+            self._advance()
+        else:
+            self.withdrawn[key] = ""
+
+    def _publish(self, packet: PublishPacket, label: int | str) -> str:
+        """Send a message and return "", or return why the broker would not take it."""
+        while (packet_id := self._packet_id % _PACKET_IDS + 1) in self._in_flight:
+            self._packet_id = packet_id
+        try:
+            data = encode(replace(packet, packet_id=packet_id), self._version)
+        except ViolationError as error:
+            return error.text
+        if (limit := self._granted.maximum_packet_size) is not None and len(data) > limit:
+            return f"the message has {len(data)} bytes, and the broker takes {limit}"
+        self._packet_id, self._in_flight[packet_id] = packet_id, label
+        self.output.append(data)
+        return ""
+
+    def _handle(self, packet: Packet, uptime_us: int) -> None:
+        del uptime_us
+        if isinstance(packet, PubackPacket) and (label := self._in_flight.pop(packet.packet_id, None)) is not None:
+            reason = _words(packet.reason, packet.properties) if packet.reason >= Reason.UNSPECIFIED_ERROR else ""
+            if isinstance(label, str):
+                self.withdrawn[label] = reason
+            elif reason:
+                self.refused[label] = reason
+            self._advance()
+
+    def _advance(self) -> None:
+        """Send the withdrawals that fit into the window, and update `acknowledged`."""
+        while self._withdrawals and self.credit:
+            key = self._withdrawals.popleft()
+            empty = PublishPacket(key, b"", 1, True, properties=Properties(user_property=(self._origin,)))
+            if reason := self._publish(empty, key):
+                self.withdrawn[key] = reason
+        oldest = next((one for one in self._in_flight.values() if isinstance(one, int)), self._sent + 1)
+        self.acknowledged = max(self.acknowledged, oldest - 1)
+
+    def _packet_of(self, reading: Reading) -> PublishPacket:
+        """Return a reading as an MQTT message. One that has no raw payload becomes JSON."""
+        topic, payload = message_of(reading.attributes, reading.publisher or _UNNAMED)
+        content, valid_ms = reading.content or Content(payload=payload), reading.valid_for_ms
+        expires_s = -(-valid_ms // 1000) if 0 < valid_ms < UNTIL_UNPUBLISHED else content.expires_s
+        properties = Properties(
+            payload_format_indicator=None if content.is_text is None else int(content.is_text),
+            message_expiry_interval=None if expires_s is None else min(expires_s, (1 << 32) - 1),
+            content_type=content.content_type,
+            response_topic=content.response_topic,
+            correlation_data=content.correlation_data,
+            user_property=(*(pair for pair in content.user_property if pair[0] != ORIGIN_CLUSTER), self._origin),
+        )
+        return PublishPacket(topic, content.payload, 1, bool(valid_ms), properties=properties)
+
+
+def key_by_topic(reading: Reading) -> None:
+    """Give a retained reading the key under which an MQTT broker retains it, which is its topic."""
+    if reading.valid_for_ms or reading.key:
+        topic = reading.attributes.get("topic")
+        reading.key = topic if is_topic(topic) else topic_of_client(reading.publisher or _UNNAMED)
