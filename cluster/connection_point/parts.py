@@ -205,6 +205,7 @@ class Parts:
             departure,
             self.takeovers,
         )
+        self.login.referrals.announcers = interest.known.by_client
         self.availability = Availability(out, self.login, is_shared=config.client_port.is_shared)
         self.advertised = config.client_port.advertise
         """The only address that clients may be sent to; None to name the other connection points."""

@@ -93,9 +93,14 @@ class Assembly:
     """The state machines of a whole cluster in one process, and the message queues (lanes) between them.
 
     A driver can inject latency or faults by replacing the hooks `starter`, `stopper`, `checker` and `instruct`.
+
+    Args:
+        nonce: The digits of the cluster's id. Without them, the cluster has no id.
     """
 
-    def __init__(self, config: Config, client_output: ClientOutput, wall_us: Callable[[], int] = lambda: 0) -> None:
+    def __init__(
+        self, config: Config, client_output: ClientOutput, wall_us: Callable[[], int] = lambda: 0, nonce: str = ""
+    ) -> None:
         self._config = config
         self._client_output = client_output
         self.disk = CoordinatorDisk()
@@ -103,8 +108,6 @@ class Assembly:
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
-        self.nonce = ""
-        """The digits of the cluster's id. Unless they are set before the start, the cluster has no id."""
         self.coordinator = Coordinator(config)
         self.roles: dict[Peer, Role] = {}
         self.incarnations: dict[Peer, int] = {}
@@ -128,7 +131,7 @@ class Assembly:
         """Runs a login check synchronously. The default checks passwords and queries no user directory."""
         self.instruct: Callable[[Peer, list[Instruction]], list[Instruction]] = lambda _, instructions: instructions
         """A test hook that filters the actions a state machine asks for. By default, all are performed."""
-        self._perform_all(COORDINATOR_PEER, self.coordinator.start(self.nonce))
+        self._perform_all(COORDINATOR_PEER, self.coordinator.start(nonce))
 
     def feed(self, peer: Peer, event: Event) -> None:
         handler = self.coordinator if peer == COORDINATOR_PEER else self.roles.get(peer)

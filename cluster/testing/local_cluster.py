@@ -93,8 +93,9 @@ class LocalCluster:
 
     async def __aenter__(self) -> LocalCluster:
         self._loop = asyncio.get_running_loop()
-        self._assembly = Assembly(with_devices(self._config), self._client_output, lambda: time.time_ns() // 1000)
-        self._assembly.nonce = token_hex(4)
+        self._assembly = Assembly(
+            with_devices(self._config), self._client_output, lambda: time.time_ns() // 1000, token_hex(4)
+        )
         self._assembly.stopper = self._stop
         if self._users is not None:
             arguments = msgspec.json.encode({"document": encode(self._users)})

@@ -36,8 +36,7 @@ class Broker:
         self.lines = {}
         self._numbers = count(1)
         config = config_from({"timing": {"client_heartbeat_ms": 1000}, **sections})
-        self.assembly = Assembly(config, self._output, self.wall_us)
-        self.assembly.nonce = nonce
+        self.assembly = Assembly(config, self._output, self.wall_us, nonce)
         self.step()
 
     def wall_us(self):

@@ -56,8 +56,7 @@ FILTERS = {
 class SimulatedCluster(Assembly):
     def __init__(self, world, number):
         self.wires = {}
-        super().__init__(CONFIG, self._to_client, lambda: world.now.wall_us)
-        self.coordinator._shared.stored.cluster = f"city-{number:08x}"
+        super().__init__(CONFIG, self._to_client, lambda: world.now.wall_us, f"{number:08x}")
 
     @property
     def id(self):

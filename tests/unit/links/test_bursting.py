@@ -13,11 +13,13 @@ from autoscaler.decision import Decision, LayerDecision, Stage
 from autoscaler.explain import text_of
 from autoscaler.policy_file import PolicyFileError, policy_of
 from cluster.client import connect
-from cluster.users.secrets import stored_secret
+from cluster.uplink.settings import BrokerSettings
 from tests.autoscale.burst import PARTNERS, POLICY, crowd
-from tests.edge_broker import edge_broker
+from tests.edge_broker import edge_broker, write_users
 from tests.selection import slow
+from tests.unit.actors.uplink.test_gateway import take, until
 from tests.unit.conversation import conversation
+from tests.unit.links.test_links import linked, subscribed_to
 
 SEVILLA, VALENCIA = "kittiwakes://sevilla.example", "kittiwakes://valencia.example"
 
@@ -80,12 +82,6 @@ def test_partners_absorb_a_flash_crowd(hours):
     assert helped.is_bursting == (hours < 1)
 
 
-async def until(condition):
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 def overloaded_policy(*partners):
     """Return a policy that no cluster can meet. Each partner is a (URL, maximum subscribers), cheapest first."""
     listed = [
@@ -110,12 +106,11 @@ def overloaded_policy(*partners):
 
 @conversation
 async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_metered(tmp_path):
-    roles = {"reader": {"receive": "all"}, "operator": {"publish": "all", "receive": "all"}}
-    users = {name: {"role": name, "secrets": [str(stored_secret("secret-" + name))]} for name in roles}
     for name in ("home", "partner"):
         (tmp_path / name).mkdir()
-        (tmp_path / name / "users.yaml").touch(0o600)
-        (tmp_path / name / "users.yaml").write_bytes(msgspec.yaml.encode({"roles": roles, "users": users}))
+        link_role = {"publish": "all", "receive": "all", "carry": True, "interest": "filter"}
+        write_users(tmp_path / name, reader={"receive": "all"}, operator=link_role)
+    (tmp_path / "secret").write_text("operator")
     async with contextlib.AsyncExitStack() as stack, contextlib.AsyncExitStack() as partner_runs:
         home = await stack.enter_async_context(edge_broker(tmp_path / "home", metrics={"interval_ms": 100}))
         partner = await partner_runs.enter_async_context(edge_broker(tmp_path / "partner"))
@@ -129,7 +124,7 @@ async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_met
             return autoscaling.answer({"action": "explain"})["burst"]
 
         async def client(user, **options):
-            return await stack.enter_async_context(connect(home.url, user=user, password=f"secret-{user}", **options))
+            return await stack.enter_async_context(connect(home.url, user=user, password=user, **options))
 
         early = await client("reader")
         async with asyncio.timeout(20):
@@ -137,6 +132,10 @@ async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_met
                 await early.subscribe("no2 > 40")  # each takes longer than the objective allows
                 await asyncio.sleep(0.02)
         assert "subscribing is missed" in burst()["reason"]
+        unfed = await client("reader")
+        ends = (BrokerSettings(one.url, "operator", str(tmp_path / "secret")) for one in (home, partner))
+        link = await stack.enter_async_context(linked(tmp_path / "link", *ends))
+        await until(lambda: link.forward.status().interest_is_current)
         stays = [
             await client("operator"),
             await client("reader", burst=False),
@@ -144,8 +143,11 @@ async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_met
         ]
         goes = [await client("reader"), await client("operator", burst=True)]
         stays.append(await client("reader"))  # the partner is full
-        assert [one.partner for one in (early, *stays, *goes)] == [None] * 5 + [partner.url] * 2
-        alarms = await goes[0].subscribe("no2 > 40")
+        assert [one.partner for one in (early, unfed, *stays, *goes)] == [None] * 6 + [partner.url] * 2
+        alarms = await goes[0].subscribe("no2 > 45")
+        await subscribed_to(home, "no2 > 45")
+        await stays[0].publish({"no2": 46})
+        assert (await take(alarms, 1))[0].origin.cluster == home.coordinator.status()["id"]
         await until(lambda: burst()["partners"]["p1"]["subscribers"] == 2)
         assert "p1: 2 subscribers now" in text_of(autoscaling.answer({"action": "explain"}))
         assert {one.labels: one.value for one in autoscaling.series() if "borrowed_subscribers" in one.metric.name} == {

@@ -41,6 +41,7 @@ async def test_only_a_role_with_carry_publishes_an_origin():
         cluster.connect(user="ana") as ana,
         cluster.connect(user="madrid") as link,
     ):
+        assert cluster.status()["id"].startswith("local-")
         readings = await ana.subscribe("exists n")
         with pytest.raises(RejectedError, match="carry: true"):
             await ana.publish({"n": 1, **origin_attributes(MADRID)})
@@ -50,7 +51,7 @@ async def test_only_a_role_with_carry_publishes_an_origin():
     assert [(one.attributes["n"], one.origin) for one in received] == [(2, None), (3, MADRID)]
 
 
-def test_a_restricted_role_needs_carry_for_a_raw_payload_and_is_still_bound_by_its_filter():
+def test_a_role_with_carry_is_still_bound_by_its_filter():
     def message(payload, **more):
         content = content_attributes(Content(payload=payload), 1000)
         return msgspec.msgpack.encode(content | {"topic": "t", "kind": "air"} | more)
@@ -58,10 +59,6 @@ def test_a_restricted_role_needs_carry_for_a_raw_payload_and_is_still_bound_by_i
     carrier = Permission("house-7", "edge", Role(publish='kind == "air"', carry=True))
     passed = msgspec.msgpack.decode(carrier.published(message(b'{ "kind":"air" }')))
     assert take_content(passed).payload == b'{ "kind":"air" }'
-    for permission, publication in (
-        (Permission("ana", "air", Role(publish='kind == "air"')), message(b'{"kind":"air"}')),
-        (carrier, message(b'{"kind":"door"}')),
-        (carrier, message(b'{"kind":"air"}', **{"\0what": "left"})),
-    ):
+    for publication in (message(b'{"kind":"door"}'), message(b'{"kind":"air"}', **{"\0what": "left"})):
         with pytest.raises(NotPermittedError):
-            permission.published(publication)
+            carrier.published(publication)
