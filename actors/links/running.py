@@ -65,7 +65,8 @@ class RunningLink:
 
     def status(self) -> UplinkReport:
         names = self.source.dialer.name, self.destination.dialer.name
-        return UplinkReport(*names, self.forward.status(), self.back and self.back.status(), self.rules.problems())
+        back = None if self.back is None else self.back.status()
+        return UplinkReport(*names, self.forward.status(), back, self.rules.problems())
 
     def series(self) -> Iterator[Series]:
         return uplink_series({"up": self.forward.status()} | ({"down": self.back.status()} if self.back else {}))

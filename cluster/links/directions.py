@@ -164,8 +164,10 @@ class Link:
         return Direction(source, destination, Route(options.prefix, is_back, select, stamp), True)
 
     def _stamp(self, reading: Reading) -> None:
-        identity = (reading.publisher, reading.instance, reading.sequence) if reading.publisher else (None, None, None)
-        for name, value in origin_attributes(Origin(self.cluster, *identity, reading.time_us / 1e6)).items():
+        origin = Origin(self.cluster, time=reading.time_us / 1e6)
+        if reading.publisher:
+            origin = origin._replace(publisher=reading.publisher, instance=reading.instance, sequence=reading.sequence)
+        for name, value in origin_attributes(origin).items():
             reading.attributes.setdefault(name, value)
 
     def _source(self, scope: Tree, always: list[Tree]) -> Source:
