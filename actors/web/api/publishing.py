@@ -81,9 +81,9 @@ class Publishing:
     async def chirpstack(
         self, _: web.Request, caller: Caller, given: ChirpStackParameters, body: bytes
     ) -> Published | None:
+        event = _event_in(body, "ChirpStack")
         if given.event != "up":
             return None
-        event = _event_in(body, "ChirpStack")
         application, device = _level(event, "deviceInfo.applicationId"), _level(event, "deviceInfo.devEui")
         topic = f"application/{application}/device/{device}/event/up"
         return await self._message(caller, "chirpstack", topic, Content(payload=body), given)
