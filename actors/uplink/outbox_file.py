@@ -25,6 +25,7 @@ SQLite needs space even to delete, so an outbox that had filled its disk could n
 REFUSED_MAX, REFUSED_BYTES = 10_000, 4096
 """How many refused readings are kept. A larger one takes one place for each REFUSED_BYTES."""
 VACUUM_PAGES = 4096
+LOCK_WAIT_S = 2.0
 
 SCHEMA = f"""
 PRAGMA auto_vacuum = INCREMENTAL;
@@ -48,7 +49,7 @@ class OutboxFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._database = open_database(path, FORMAT, SCHEMA, timeout_s=2)
+        self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
 
     def close(self) -> None:
         with contextlib.suppress(sqlite3.Error):  # everything is committed, and only the checkpoint can fail

@@ -76,7 +76,7 @@ class PublishingDestination(ProtocolClient, Destination):
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
         batch: list[tuple[bytes, str]] = []
         batch_bytes = valid_for_ms = time_us = 0
-        sequence = first_sequence
+        sequence, frame_bytes = first_sequence, min(FRAME_BYTES, self._publication_bytes)
         for reading in readings[: self.credit]:
             publication = BLANK if reading is None else encoded(reading, self._string_bytes)
             if len(publication) > self._publication_bytes:
@@ -86,7 +86,7 @@ class PublishingDestination(ProtocolClient, Destination):
                 break
             valid, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, time_us, "")
             size = len(publication) + 4 * len(key) + 8
-            is_full = len(batch) >= FRAME_READINGS or batch_bytes + size > min(FRAME_BYTES, self._publication_bytes)
+            is_full = len(batch) >= FRAME_READINGS or batch_bytes + size > frame_bytes
             if batch and (is_full or valid != valid_for_ms or abs(at_us - time_us) >= FRAME_SPAN_US):
                 self._publish(sequence - len(batch), batch, valid_for_ms, time_us)
                 batch, batch_bytes = [], 0

@@ -20,11 +20,13 @@ from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from cluster.wire.retention import WITHDRAWALS, retention_of
+from cluster.wire.retention import WITHDRAWALS, WITHDRAWN_BY, retention_of
 
 TOPIC = "topic"
 STAMPED = ("edge.", "origin.")
 """The prefixes of the attribute names that an uplink may add."""
+LOCAL_STATE = frozenset({"ngsi.subscription", "ngsi.writer"})
+"""The attributes of the publications in which a service keeps its own state. Those stay in their cluster."""
 NOTICE = "notice"
 """The label of a withdrawal that is no MQTT message. It is applied upstream, but is not a reading to send or count."""
 
@@ -59,6 +61,13 @@ class Route:
     """Whether the source runs on this machine, whose clock may be wrong, so the destination's clock counts."""
     expires_s: float | None = None
     """The age at which a reading that is not retained is dropped."""
+
+    def incoming(self, arrival: Arrival) -> Reading | None:
+        """Return the reading to store, or None if it is not to be forwarded."""
+        reading = reading_of(arrival)
+        if not reading.attributes.keys().isdisjoint(LOCAL_STATE):
+            return None
+        return reading if self.select is None else self.select(reading)
 
     def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:
         """Return the form in which a reading leaves, or None if it has expired. `raw` is changed."""
@@ -139,7 +148,7 @@ def reading_of(arrival: Arrival) -> Reading:
     attributes = _decode(arrival.publication)
     key, valid_for_ms = retention_of(attributes)
     if arrival.publisher == WITHDRAWALS:
-        return Reading({}, key=key, time_us=arrival.time_us)
+        return Reading({}, None, key, 0, str(attributes.get(WITHDRAWN_BY)), arrival.time_us, is_notice=True)
     content = take_content(attributes)
     if content is not None and content.retain and type(topic := attributes.get(TOPIC)) is str:
         key = retained_key(topic)

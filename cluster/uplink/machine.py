@@ -22,7 +22,7 @@ from cluster.language.normal import NormalForm
 from cluster.language.printer import text_of
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, Destination, End, Source
-from cluster.uplink.forms import NOTICE, Route, reading_of
+from cluster.uplink.forms import NOTICE, Route
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.uplink.settings import OutboxSettings
@@ -30,7 +30,7 @@ from cluster.uplink.status import DROPPED, NOT_RETAINED, REFUSED, SENT, TAKEN, U
 from cluster.uplink.store import DiskError, Entry, Numbered, Store, Waiting, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
-BATCH, BATCH_BYTES = 2048, 1 << 20
+BATCH, BATCH_BYTES = 1024, 1 << 20
 """The most readings that one step of a turn examines."""
 NUMBERED_BYTES = 8 << 20
 DISK_RETRY_US = 2_000_000
@@ -70,7 +70,8 @@ class Uplink:
         self._outbox = outbox = Outbox(store, boot_id, now)
         self._settings, self._route, self._privacy, self._instance = settings, route, privacy, instance
         self._limit_bytes, self._age_us = settings.limit_bytes, settings.age_s * 1e6
-        self._now = now
+        self._now, self._now_us = now, now.wall_us
+        """The machine's clocks at the start of the turn, and the time on the clock by which the readings are dated."""
         self._interest = _decoded(outbox.state.interest)
         """What the destination wanted when it was last heard."""
         self._interest_text = _text(self._interest)
@@ -150,6 +151,11 @@ class Uplink:
         if destination.is_open:
             dating.times.contact_us = dating.times.running_us
             dating.learn(destination.clock_offset_us, destination.clock_error_us)
+        if self._route.corrects_clock:
+            self._now_us = dating.now_us
+        else:
+            offset_us = self.source.clock_offset_us
+            self._now_us = self._now.wall_us if offset_us is None else self._now.uptime_us + offset_us
         if destination.knows_interest and destination.interest != self._interest:
             self._interest, self._swept = destination.interest, 0
             self._interest_text = _text(self._interest)
@@ -209,7 +215,7 @@ class Uplink:
 
     def _take(self) -> bool:
         """Store the source's readings, and return False if there is no space for them."""
-        outbox, source, select = self._outbox, self.source, self._route.select
+        outbox, source = self._outbox, self.source
         self._blocked = ""
         if source.arrivals and self._settings.full == "block" and outbox.state.waiting_bytes >= self._limit_bytes:
             self._blocked = "the outbox is full (outbox.bytes), so publishers wait"
@@ -217,8 +223,7 @@ class Uplink:
             self._blocked = "the disk is nearly full, so publishers wait"
         if self._blocked:
             return False
-        readings = map(reading_of, source.arrivals)
-        selected = readings if select is None else filter(None, map(select, readings))
+        selected = filter(None, map(self._route.incoming, source.arrivals))
         locate, running_us = outbox.dating.locate, outbox.running_us
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
@@ -279,30 +284,40 @@ class Uplink:
         if space <= 0 or (outbox.numbered and sum(len(one.entry) for one in outbox.numbered) >= NUMBERED_BYTES):
             return False
         has_more = False
-        for after in (state.backlog_upto, 0) if self._settings.backlog == "beside" and state.backlog_upto else (0,):
+        if self._settings.backlog == "beside" and state.backlog_upto:
+            has_more = self._admit_after(state.backlog_upto, space, prepared)
             # The backlog leaves half of the window to new readings.
-            is_backlog = not after and self._settings.backlog == "beside"
-            limit = space - len(prepared) - (self._settings.window - len(outbox.numbered)) // 2 * is_backlog
-            limit = max(limit, min(space - len(prepared), not outbox.numbered))
-            rows = outbox.store.waiting(after, min(2 * limit + 64, BATCH), BATCH_BYTES) if limit > 0 else []
-            done = self._admit_rows(rows, limit, prepared)
-            outbox.delete(rows[:done])
-            has_more |= bool(done)
-        return has_more and bool(state.waiting)
+            window = min(len(outbox.numbered) + space - len(prepared), self._settings.window)
+            space = min(space - len(prepared), (window + 1) // 2 - len(outbox.numbered))
+        return (self._admit_after(0, space, prepared) or has_more) and bool(state.waiting)
+
+    def _admit_after(self, place: int, limit: int, prepared: list[Reading]) -> bool:
+        """Number up to `limit` of the readings after a place. Return whether any reading was numbered or discarded."""
+        store = self._outbox.store
+        # One reading is examined alone first, because it may be held back for minutes, and with it all the others.
+        first = store.waiting(place, 1, 1) if limit > 0 else []
+        if not first or self._must_wait(self._form(first[0].entry, is_replaced=first[0].key is None)):
+            return False
+        rows = store.waiting(place, min(max(limit, BATCH // 4), BATCH), BATCH_BYTES)
+        self._outbox.delete(rows[: self._admit_rows(rows, limit, prepared)])
+        return True
+
+    def _must_wait(self, form: Leaves | Withheld | None) -> bool:
+        withdrawals = self._outbox.state.withdrawals
+        # A withdrawal may be repeated, so its key's next reading must wait for the answer.
+        is_held = type(form) is Leaves and (form.not_before_us > self._now_us or form.reading.key in withdrawals)
+        return is_held or len(withdrawals) >= self._settings.window
 
     def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> int:
         """Number up to `limit` of these readings and discard the unwanted ones. Return how many are done with."""
-        outbox, now_us = self._outbox, self._now_us
-        state = outbox.state
+        outbox, state = self._outbox, self._outbox.state
         numbered: list[Numbered] = []
         done = 0
         for row in rows:
-            if len(numbered) >= limit or len(state.withdrawals) >= self._settings.window:
-                break
             form = self._form(row.entry, is_replaced=row.key is None)
+            if len(numbered) >= limit or self._must_wait(form):
+                break
             reading = form.reading if isinstance(form, Leaves) else None
-            if isinstance(form, Leaves) and (form.not_before_us > now_us or form.reading.key in state.withdrawals):
-                break  # a withdrawal may be repeated, so the key's next reading must wait for its answer
             done += 1
             if reading is None or not self._is_wanted(reading):
                 self._count_discarded(UNWANTED if reading is not None else _outcome(form))
@@ -339,14 +354,6 @@ class Uplink:
     def _may_send(self) -> bool:
         """Whether there are privacy rules, and a clock that shows whether readings have expired."""
         return self._privacy is not None and (self._route.expires_s is None or self.source.is_subscribed)
-
-    @property
-    def _now_us(self) -> int:
-        """The current time on the clock by which the readings are dated."""
-        if self._route.corrects_clock:
-            return self._outbox.dating.now_us
-        offset_us = self.source.clock_offset_us
-        return self._now.wall_us if offset_us is None else self._now.uptime_us + offset_us
 
     def _dated(self, entry: Entry) -> Reading:
         reading = entry.reading

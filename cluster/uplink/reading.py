@@ -29,16 +29,13 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
     sequence: int = 0
     time_error_s: int = 0
     """By how much `time_us` may be wrong, if the clock could not be corrected."""
+    is_notice: bool = False
+    """Whether this only reports that an SDK client has withdrawn the key, and is no reading of its own."""
 
     @property
     def is_withdrawal(self) -> bool:
         """Whether the reading removes the retained reading under its key, as an empty retained MQTT message does."""
         return bool(self.key) and not self.valid_for_ms
-
-    @property
-    def is_notice(self) -> bool:
-        """Whether this only reports that an SDK client has withdrawn a key, and is no reading of its own."""
-        return not self.publisher and not self.attributes
 
 
 class Leaves(msgspec.Struct, gc=False):

@@ -61,7 +61,7 @@ class OutboxSettings(Settings, frozen=True):
     backlog: Literal["first", "beside"] = "first"
     send: Literal["wanted", "all"] = "wanted"
     retained: Literal["always", "wanted"] = "always"
-    window: Annotated[int, Meta(ge=1, le=8192)] = 4096
+    window: Annotated[int, Meta(ge=1, le=8192)] = 8192
     compress: bool = True
 
     def __post_init__(self) -> None:

@@ -21,6 +21,7 @@ from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX
 WITHDRAWN: Final = "$withdrawn"
 WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN
 WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
+WITHDRAWN_BY: Final = "client"
 _MARK: Final = "\r"
 
 _decode = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
@@ -53,6 +54,7 @@ def retention_of(attributes: Mapping[str, Any]) -> tuple[str, int]:
         return "", 0
 
 
-def withdrawal_notice(key: str) -> bytes:
-    """Return the publication that reports the withdrawal of a key."""
-    return _encode({CONTENT: f"{PER_SEPARATOR}{_MARK}0 {key.encode().hex()}", NAME_ATTRIBUTE: WITHDRAWN})
+def withdrawal_notice(key: str, client_id: str) -> bytes:
+    """Return the publication that reports that a client has withdrawn a key."""
+    mark = f"{PER_SEPARATOR}{_MARK}0 {key.encode().hex()}"
+    return _encode({CONTENT: mark, NAME_ATTRIBUTE: WITHDRAWN, WITHDRAWN_BY: client_id})

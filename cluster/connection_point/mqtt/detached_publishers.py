@@ -55,12 +55,12 @@ class DetachedPublishers:
         """Publish on behalf of a client, and call `done` when the publication is acknowledged."""
         self._publish(client.client_id, client.key, permission, publication, done)
 
-    def report_withdrawal(self, key: str, done: Callable[[], None]) -> None:
+    def report_withdrawal(self, key: str, client_id: str, done: Callable[[], None]) -> None:
         """Publish for uplinks that a key was withdrawn, and call `done` when that is acknowledged."""
         # Like a will, each notice has a publisher instance of its own, so that it needs no order with the others.
         self._notice_us = max(self._notice_us + 1, self._clock.time_us)
         instance = self._notice_us << 11 | self._membership.slot
-        notice = DetachedPublication(instance, 1, withdrawal_notice(key), 0, "")
+        notice = DetachedPublication(instance, 1, withdrawal_notice(key, client_id), 0, "")
         self._publish(WITHDRAWALS, client_key(self._membership.slot, 0), EVERYTHING_ALLOWED, notice, done)
 
     def _publish(

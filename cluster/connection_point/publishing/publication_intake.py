@@ -276,7 +276,8 @@ class PublicationIntake:
         if used != key:
             # The user may have published under the unprefixed key with an earlier role.
             self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
-        self._validity.unpublish_key(connection, request, used, permits, is_mqtt=session.publications.is_mqtt)
+        is_mqtt = session.publications.is_mqtt
+        self._validity.unpublish_key(connection, request, used, permits, is_mqtt=is_mqtt, by=session.client_id)
 
     def acknowledge(self, message: Acknowledge) -> None:
         """Process an exit point's acknowledgements of publications.

@@ -146,8 +146,8 @@ class Validity:
         """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
-        self.report_withdrawal: Callable[[str, Callable[[], None]], None] | None = None
-        """With `valid.forwarded`, publishes that a key was withdrawn, and then calls its second argument."""
+        self.report_withdrawal: Callable[[str, str, Callable[[], None]], None] | None = None
+        """With `valid.forwarded`, publishes that a key was withdrawn by a client, and calls its last argument."""
         self.warning = ""
         """A line for the operator's log. The consumer clears it."""
         self._next_warning_ms = 0
@@ -377,11 +377,11 @@ class Validity:
         self._begin(session, request, publisher, instances, sequence, set())
 
     def unpublish_key(
-        self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False
+        self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False, by: str = ""
     ) -> None:
         """Delete the retained publication under a key, such as an MQTT topic, if `permits` allows it.
 
-        The reply for the client is then added to `withdrawn`.
+        The reply for the client, whose id is `by`, is then added to `withdrawn`.
         """
         answer: Done | Refused = Done(request)
 
@@ -396,10 +396,10 @@ class Validity:
 
         def done() -> None:
             reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
-            if self.report_withdrawal is None or is_mqtt or isinstance(answer, Refused):
+            if self.report_withdrawal is None or is_mqtt or not by or isinstance(answer, Refused):
                 reply()
             else:
-                self.report_withdrawal(key, reply)
+                self.report_withdrawal(key, by, reply)
 
         self.replacing.claim({key: NOBODY}, permits=permits and check, deny=deny, done=done)
 

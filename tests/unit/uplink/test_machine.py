@@ -274,3 +274,24 @@ def test_the_session_expires_as_late_as_the_source_allows():
     site.publish([0])
     site.run()
     assert site.numbers == [0]
+
+
+def test_a_service_s_own_state_stays_in_its_cluster():
+    site = Site()
+    site.sensor.publish({"n": 0, "ngsi.subscription": "{}"}, frames.UNTIL_UNPUBLISHED, "ngsi#1")
+    site.publish([1])
+    site.run()
+    assert site.numbers == [1]
+
+
+@pytest.mark.parametrize(
+    "payload", [b"\x81\xa1n\xa2\xff\xfe", b"\x81\xa2\xff\xfe\x01", b"\x81\xa8\0content\x01", b"\x80"]
+)
+def test_an_odd_publication_does_not_stop_the_uplink(payload):
+    site = Site("exists n")
+    site.sensor.handle = lambda frame: None
+    site.sensor.write(frames.Publish(1, 1, len(payload).to_bytes(4, "little"), payload, 60_000))
+    site.clients.append(other := Publisher(site.home, "other"))
+    other.publish({"n": 1})
+    site.run()
+    assert site.numbers == [1]

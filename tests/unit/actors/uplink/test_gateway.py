@@ -89,6 +89,8 @@ async def test_commands_come_down_and_nothing_returns(tmp_path):
         here, there = await device.subscribe("exists n"), await operator.subscribe("exists n")
         await both.up.subscribed()
         await both.down.subscribed()
+        await until(lambda: both.up.status().interest_is_current)
+        await there.awake()
         for n in (0, 2):
             await operator.publish({"topic": "house-7/valve", "n": n})
             await device.publish({"topic": "state", "n": n + 1})

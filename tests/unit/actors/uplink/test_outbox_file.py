@@ -1,0 +1,65 @@
+"""The outbox's file, with SQLite's own errors."""
+
+import contextlib
+import shutil
+
+import pytest
+
+from actors.storage.database import StoreError
+from actors.uplink import outbox_file
+from actors.uplink.outbox_file import OutboxFile
+from cluster.uplink.store import DiskError, Waiting
+
+
+@pytest.fixture
+def store(tmp_path):
+    with contextlib.closing(OutboxFile(tmp_path / "outbox.db")) as opened:
+        yield opened
+
+
+def fill(store, places):
+    with store.transaction():
+        store.append([Waiting(place, None, bytes(1000)) for place in places])
+
+
+@pytest.mark.parametrize(("pragma", "message"), [("query_only = ON", "readonly"), ("max_page_count = 20", "full")])
+def test_a_failed_transaction_names_the_file_and_changes_nothing(store, pragma, message):
+    fill(store, [1])
+    store._database.execute(f"PRAGMA {pragma}")
+    with pytest.raises(DiskError, match=rf"outbox\.db: .*{message}"):
+        fill(store, range(2, 200))
+    assert [row.place for row in store.waiting(0, 10, 1 << 20)] == [1]
+
+
+def test_a_second_process_cannot_use_the_outbox(store, tmp_path, monkeypatch):
+    monkeypatch.setattr(outbox_file, "LOCK_WAIT_S", 0)
+    with pytest.raises(StoreError, match="another process has it open"):
+        OutboxFile(tmp_path / "outbox.db")
+
+
+def test_a_nearly_full_disk_stops_only_an_outbox_that_would_grow(store, tmp_path, monkeypatch):
+    usage = shutil.disk_usage(tmp_path)._replace(total=10_000_000, free=900_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    assert not store.lacks_space()
+    fill(store, range(1, 400))
+    assert store.lacks_space()
+    with store.transaction():
+        store.delete(range(1, 399))
+    assert not store.lacks_space()
+
+
+def test_a_drained_outbox_returns_its_space(store, monkeypatch):
+    monkeypatch.setattr(outbox_file, "VACUUM_PAGES", 100)
+    fill(store, range(1, 600))
+    [(before,)] = store._rows("PRAGMA page_count")
+    with store.transaction():
+        store.delete(range(1, 600))
+        store.tidy(0)
+    assert store._rows("PRAGMA page_count") == [(before - 100,)]
+
+
+def test_only_the_latest_refused_readings_are_kept(store, monkeypatch):
+    monkeypatch.setattr(outbox_file, "REFUSED_MAX", 2)
+    with store.transaction():
+        assert [store.add_refused(bytes([n]), "no") for n in range(3)] == [0, 0, 1]
+    assert store.refused() == [(b"\1", "no"), (b"\2", "no")]
