@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.links.brokers import Broker, broker_of, cluster_id
+from actors.startup.run_files import links
 from actors.uplink.connection import uptime_us
 from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
 from actors.uplink.running import RunningUplink, running_uplink
-from cluster.config import Config
 from cluster.errors import ConfigError
 from cluster.links.directions import Direction, Link, LinkOptions
 from cluster.metrics.series import Series
@@ -32,7 +32,7 @@ from cluster.uplink.settings import BrokerSettings, OutboxSettings
 
 def links_directory() -> Path:
     """Return the folder that holds the data directories of links by default."""
-    return Config().directory.parent / "links"
+    return links().with_name("links")
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ NOT_NEEDED: Final = re.compile(
 )
 """Options about Mosquitto's own process, log and database file."""
 ADVICE: Final = {
-    "connection": "bridges are not supported; keep a Mosquitto for this bridge and connect that broker to Kittiwake",
+    "connection": "bridges are not converted; run `kittiwake link` to the other broker instead",
     "persistence_location": "retained messages and sessions are not copied; Kittiwake stores its own in data_directory",
     "max_packet_size": "max_packet_size: Kittiwake's limit follows from client_limits.frame_bytes",
     "message_size_limit": "message_size_limit: Kittiwake's limit follows from client_limits.frame_bytes",

@@ -30,6 +30,7 @@ from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import Route
 from cluster.uplink.reading import Reading
 from cluster.uplink.source import WANTED, SubscribingSource
+from cluster.users.names import INTERNAL_USER
 from cluster.wire import frames
 from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, origin_attributes
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -207,9 +208,10 @@ def _text(tree: Tree) -> str:
 def _may_cross(reading: Reading, topics: Sequence[str]) -> bool:
     """Apply the tests that a subscription cannot express.
 
-    The result of a condition stays, because its permissions refer to the users of its own cluster.
+    The result of a condition stays, because its permissions refer to the users of its own cluster. So does what
+    the cluster's own services publish: the state of the NGSI server, and the commands that have come down to an edge.
     """
-    if reading.publisher.startswith(PUBLISHER_PREFIX):
+    if reading.publisher.startswith((PUBLISHER_PREFIX, f"{INTERNAL_USER}/")):
         return False
     topic = reading.attributes.get("topic")
     topic = topic if isinstance(topic, str) else topic_of_client(reading.publisher)

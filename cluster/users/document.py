@@ -107,7 +107,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     limits: The role's rate limits and quotas.
     define: Which conditions the users may define and remove: `none`, `own` (named `USER/...`), or `all`.
     carry: true lets the users forward publications from elsewhere, as edges and links do: with the attribute
-    `origin.cluster`, and with the raw payload of an MQTT message.
+    `origin.cluster`, and with an MQTT message's attributes as the first broker derived them.
     past: How far back the users may read stored publications with `since` and `warm`: `none`, `all`, or a duration
     such as `7d`.
     interest: What the users' sources learn about subscriptions: `none` (they are always wanted), `wanted` (whether any

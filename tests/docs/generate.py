@@ -237,6 +237,7 @@ TOPICS = {
     "reference/commands.md": (
         Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|ngsi|config|completion)"),
         Topic("edge", "Running an edge", "kittiwake edge"),
+        Topic("link", "Linking brokers", "kittiwake link"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
         Topic("store", "Stored state", "kittiwake store"),
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
@@ -255,7 +256,9 @@ TOPICS = {
         Topic("web", "Web settings", "web|ngsi"),
     ),
     "reference/policies.md": (
-        Topic("general", "General policy keys", "Top level|`(metadata|slo|cost|forecast|transition|guards|fallback)"),
+        Topic(
+            "general", "General policy keys", "Top level|`(metadata|slo|cost|forecast|transition|guards|fallback|burst)"
+        ),
         Topic("layers", "Layers and triggers", "`layers"),
     ),
     "reference/sdk-api.md": (
@@ -263,7 +266,7 @@ TOPICS = {
         Topic("subscribing", "Subscribing", r"Client\.(subscribe\w*|notifications|\w*context|take_up|fit|close_held)"),
         Topic("sources", "Sources", r"Client\.(advertise|sources)|Interest|Source\w*|BlockingSource"),
         Topic("client", "The client and publishing", "Client|DefinedCondition|Limits"),
-        Topic("notifications", "Subscriptions and notifications", r"Notifications?|Stream|Subscription\w*"),
+        Topic("notifications", "Subscriptions and notifications", r"Notifications?|Origin|Stream|Subscription\w*"),
         Topic("filters", "Filters", r"Explanation|Expression|Filter|FilterLimits|Fit|Misfit"),
         Topic("blocking", "The blocking client", r"Blocking\w+"),
         Topic("errors", "Errors", r"\w+Error"),

@@ -137,7 +137,9 @@ async def test_only_readings_that_always_cross_stay_retained(tmp_path):
         edge_broker(tmp_path / "valencia") as valencia,
         connect(madrid.url) as station,
         connect(valencia.url) as ana,
+        connect(madrid.url, client_id="kittiwake/ngsi") as service,
     ):
+        await service.publish({"kind": "config", "n": 7}, valid_for=600, key="ngsi#writer")
         for kind in ("config", "air"):
             await station.publish({"kind": kind, "n": 1}, valid_for=600, key=kind)
         async with linked(tmp_path / "link", madrid.url, valencia.url, retained=parse('kind == "config"')) as link:
