@@ -51,7 +51,7 @@ def test_the_command_writes_files_that_load_and_never_overwrites(tmp_path: Path)
     words = ("import", "mosquitto", str(tmp_path / "mosquitto.conf"), "--directory", str(tmp_path / "new"))
     result = kittiwake(*words)
     assert result.exit_code == 0, result.output
-    assert "mosquitto.conf:5: bridges are not supported" in result.stdout
+    assert "mosquitto.conf:5: bridges are not converted" in result.stdout
     assert "mosquitto.conf:1: mqtt-1883 sends passwords and messages over the network without TLS" in result.stdout
     assert "hunter2" not in result.output
     config = load_config(tmp_path / "new" / "broker.yaml")
