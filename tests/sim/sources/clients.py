@@ -1,0 +1,210 @@
+"""Sensors that obey their interest, subscribers that come and go, and an MQTT device that follows its wanted flag."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from dataclasses import dataclass, field
+from itertools import product
+
+from cluster.client import Client
+from cluster.errors import RejectedError
+from cluster.language import Filter, parse
+from cluster.mqtt import packets
+from tests.sim.client import require
+from tests.sim.combined.devices import MqttClient
+from tests.sim.combined.roles import Login
+
+ABSENT = object()
+HALVES = [half / 2 for half in range(17)]
+OTHERS = {"b": (ABSENT, 1, 5), "c": (ABSENT, 1)}
+"""The values of attributes that a sensor may not have announced."""
+FILTERS = (
+    *("a > 6", "a < 2", "a between 3 and 4", "a == 5 or b > 4", "not (a in (1, 2)) and station == 0"),
+    *("station != 0 and a > 3", "station in (0, 2)", "station == 1 and a <= 4", "b < 2 and a > 4", "exists c"),
+    *("missing a and station == 2", "(a > 1) is not true and station == 1", "topic == 'mqtt/1' and a > 3"),
+)
+
+
+def connect(run, name, **options):
+    def connector(address=None):
+        async def open_socket(factory):
+            return run.network.open(factory(), address=address, name=name)
+
+        return open_socket
+
+    return Client(
+        [connector()],
+        resolve=connector,
+        client_id=name,
+        instance=run.rng.getrandbits(63),
+        rng=random.Random(run.rng.random()),
+        backoff_s=(0.05, 0.5),
+        connect_timeout_s=600,
+        **options,
+    )
+
+
+def grid(choices):
+    """Return every reading that has one of the given values for each attribute."""
+    rows = product(*choices.values())
+    return [{name: value for name, value in zip(choices, row, strict=True) if value is not ABSENT} for row in rows]
+
+
+@dataclass(eq=False)
+class Wish:
+    """An open subscription. `is_awake` means that `awake()` has returned, and the subscription has had no gap since."""
+
+    name: str
+    filter: Filter
+    wakes: bool
+    is_awake: bool = False
+    gaps: int = 0
+    owed: set = field(default_factory=set)
+    got: set = field(default_factory=set)
+
+
+class Sensor:
+    def __init__(self, run, station):
+        self.run, self.station, self.name, rng = run, station, f"sensor-{station}", run.rng
+        self._options = {"others": rng.random() < 0.2, "detail": rng.random() < 0.4, "lease": rng.choice((1, 2, 10))}
+        self._has_b = rng.random() < 0.3
+        self._range = self.source = None
+
+    def _draw_range(self):
+        low = self.run.rng.randint(0, 6)
+        self._range = low, low + self.run.rng.choice((1, 2))
+        self.run.note(f"{self.name} announces a in {self._range}, b: {self._has_b}, {self._options}")
+        return self._range
+
+    def readings(self):
+        choices = {
+            "station": [self.station],
+            "a": [ABSENT, *(a for a in HALVES if self._range[0] <= a <= self._range[1])],
+        }
+        if self._options["others"]:
+            return grid(choices | OTHERS | {"topic": (ABSENT, "mqtt/1")})
+        return grid(choices | ({"b": OTHERS["b"]} if self._has_b else {}))
+
+    async def act(self):
+        run, rng = self.run, self.run.rng
+        await asyncio.sleep(rng.random() * 3)
+        async with connect(run, self.name) as client, asyncio.TaskGroup() as group:
+            fixed = {"station": self.station, "id": int} | ({"b": (1, 5)} if self._has_b else {})
+            self.source = await client.advertise(fixed, a=self._draw_range(), **self._options)
+            while run.is_active:
+                if rng.random() < 0.02:
+                    group.create_task(self._move())
+                group.create_task(self._measure())
+                await asyncio.sleep(rng.choice((0.02, 0.1, 0.4)))
+            await asyncio.Future()
+
+    async def _move(self):
+        await self.source.move(a=self._draw_range())
+
+    async def _measure(self):
+        run, reading = self.run, self.run.rng.choice(self.readings())
+        is_unannounced = not self._options["others"] and run.rng.random() < 0.1
+        reading |= {"id": next(run.ids)} | ({"c": 1} if is_unannounced else {})
+        matching = [wish for wish in run.wishes if wish.is_awake and wish.filter.matches(reading)]
+        gaps = [wish.gaps for wish in matching]
+        try:
+            sequence = await self.source.publish(reading)
+        except RejectedError:
+            require(is_unannounced, f"liveness: {self.name} cannot publish {reading}")
+            return
+        names = [f"{wish.name} ({wish.filter})" for wish in matching]
+        require(sequence is not None or not matching, f"safety: {self.name} withholds {reading} from {names}")
+        for wish, before in zip(matching, gaps, strict=True):
+            if wish.gaps == before:
+                wish.owed.add(reading["id"])
+
+    def mistake(self):
+        """Return how the source's interest differs from the oracle's, or "" if it does not."""
+        if self.source is None or not (interest := self.source.interest).known:
+            return "no answer"
+        wanted = list(map(self.run.is_wanted, readings := self.readings()))
+        if not self._options["detail"]:
+            return "" if interest.wanted == any(wanted) else f"wanted is {interest.wanted}"
+        sent = [interest.wanted and (interest.filter is None or interest.filter.matches(one)) for one in readings]
+        return "" if sent == wanted else f"it follows {interest}"
+
+
+class Subscriber:
+    def __init__(self, run, name, *, is_durable):
+        self.run, self.name, self._is_durable = run, name, is_durable
+        self._wishes = []
+        self._stays_s = run.rng.choice(((0.5, 3), (1, 4, 15), (15,)))
+
+    def _lost(self, reason, reconnect):
+        self.run.note(f"{self.name} has lost its connection: {reason}")
+        for wish in () if self._is_durable else self._wishes:
+            wish.is_awake, wish.gaps, wish.owed = False, wish.gaps + 1, set()
+
+    async def act(self):
+        async with connect(self.run, self.name, durable=self._is_durable) as client:
+            client._notices.lost = self._lost
+            await asyncio.gather(*(self._come_and_go(client) for _ in range(self.run.rng.randint(1, 2))))
+
+    async def _come_and_go(self, client):
+        run, rng = self.run, self.run.rng
+        while run.is_active:
+            await asyncio.sleep(rng.random() * 3)
+            wish = Wish(self.name, parse(rng.choice(FILTERS)), wakes=rng.random() < 0.85)
+            run.note(f"{self.name} subscribes to {wish.filter}, wakes: {wish.wakes}")
+            run.wishes.append(wish)
+            self._wishes.append(wish)
+            async with (
+                await client.subscribe(wish.filter, wakes=wish.wakes) as subscription,
+                asyncio.TaskGroup() as group,
+            ):
+                tasks = [group.create_task(work(subscription, wish)) for work in (self._read, self._await)]
+                await asyncio.sleep(rng.choice(self._stays_s))
+                if not run.is_active and rng.random() < 0.6:
+                    await asyncio.Future()
+                run.note(f"{self.name} unsubscribes from {wish.filter}")
+                run.wishes.remove(wish)
+                for task in tasks:
+                    task.cancel()
+        await asyncio.Future()
+
+    async def _read(self, subscription, wish):
+        async for one in subscription:
+            wish.got.add(one.attributes["id"])
+            self.run.deliveries += 1
+
+    async def _await(self, subscription, wish):
+        while wish.wakes:
+            if not wish.is_awake:
+                gaps = wish.gaps
+                await subscription.awake(timeout=120)
+                wish.is_awake = wish.gaps == gaps
+                self.run.note(f"{self.name} has awake sources for {wish.filter}")
+            await asyncio.sleep(0.5)
+
+
+class Device(MqttClient):
+    """Subscribes to its wanted flag once per session, and relies on a resumed session to keep it."""
+
+    def __init__(self, run):
+        super().__init__(run, "device", Login("device"), is_persistent=run.rng.random() < 0.6)
+        self._flag, self._is_subscribed = None, False
+
+    async def act(self):
+        while True:
+            self._flag = None
+            connection = await self.connect()
+            if not (connection.is_resumed and self._is_subscribed):
+                connection.send(packets.SubscribePacket(1, (packets.TopicRequest("$kittiwake/wanted/mqtt/1"),)))
+            await connection.until(lambda: False)
+
+    def receive(self, connection, packet):
+        if isinstance(packet, packets.PublishPacket):
+            self.run.note(f"the device's flag is {packet.payload}")
+            self._flag = packet.payload
+        self._is_subscribed |= isinstance(packet, packets.SubackPacket)
+
+    def mistake(self):
+        readings = grid({"topic": ["mqtt/1"], "station": (0, 1, 2), "a": [ABSENT, *HALVES]} | OTHERS)
+        wanted = b"1" if any(map(self.run.is_wanted, readings)) else b"0"
+        return "" if self._flag == wanted else f"its flag is {self._flag}"
