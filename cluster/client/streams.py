@@ -411,7 +411,7 @@ class Subscription(_Subscribed):
         its lease has run out so that it sends everything.
 
         Args:
-            timeout: How long to wait. The default exceeds a source's default lease.
+            timeout: How long to wait, up to 36 hours. The default exceeds a source's default lease.
 
         Raises:
             TimeoutError: Some source may still be asleep.
@@ -419,13 +419,16 @@ class Subscription(_Subscribed):
             ConnectionLostError: The client has ended.
         """
         self._channel.check_open()
-        protocol, seconds = self._channel.protocol, max(0, seconds_of(timeout, "timeout"))
+        protocol, seconds = (
+            self._channel.protocol,
+            min(max(0, seconds_of(timeout, "timeout")), 1.5 * LEASE_MS_MAX / 1000),
+        )
         if self._end is not None or not protocol.requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
         if protocol.welcome is not None and not protocol.welcome.interest:
             return  # no source sleeps in an older cluster
         # The broker's timeout comes a second later than this one, and only frees its memory.
-        frame = AwaitSources(0, self.id, round(1000 * min(seconds, LEASE_MS_MAX / 1000) + 1000))
+        frame = AwaitSources(0, self.id, round(1000 * seconds) + 1000)
         async with asyncio.timeout(seconds):
             await self._channel.call(protocol.requests.await_sources(frame))
 

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
+from textwrap import indent
 
 import pytest
 
 from cluster.client import Interest
-from cluster.connection_point.interest import own_sources
+from cluster.config import ClientLimits, Config
+from cluster.connection_point.interest import known_sources, own_sources, tracker
 from cluster.errors import FilterError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
+from tests import manual
 from tests.unit.conversation import conversation
 
 
@@ -187,3 +191,68 @@ async def test_roles_apply_to_announcements_and_subscriptions(caplog):
         assert "has `interest: none`" in caplog.text
         for client in (s1, s2, blind, district):
             await client.close()
+
+
+@conversation
+async def test_sources_beyond_the_limits_are_always_wanted(caplog):
+    config = Config(client_limits=ClientLimits(sources=2, cluster_sources=3))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as first, cluster.connect() as second:
+        sources = [await client.advertise(no2=float) for client in (first, first, first, second, second)]
+        assert [source.wanted for source in sources] == [False, False, True, False, True]
+        assert "(client_limits.sources)" in caplog.text
+        assert "(client_limits.cluster_sources)" in caplog.text
+        with pytest.raises(RefusedError, match="may have 4096 bytes"):
+            await first.advertise(name="x" * 5000)
+
+
+@conversation
+async def test_all_sources_wake_while_the_comparison_is_behind(monkeypatch):
+    monkeypatch.setattr(known_sources, "BEHIND_MS", 0)
+    async with LocalCluster() as cluster, cluster.connect() as sensor, cluster.connect() as viewer:
+        asked, other = await sensor.advertise(station=1), await sensor.advertise(station=2)
+        with monkeypatch.context() as stalled:
+            stalled.setattr(known_sources.KnownSources, "_next_task", lambda *_: None)
+            stalled.setattr(tracker, "Again", lambda: None)
+            await (await viewer.subscribe("station == 1")).awake()
+            assert (asked.wanted, other.wanted) == (True, True)
+        await asleep(other)
+        assert asked.wanted
+
+
+@conversation
+async def test_the_manuals_sensor_sleeps_and_wakes_as_stated():
+    page = manual.page("reference/sources.md")
+    loop, bus, _ = manual.blocks(page, "python")
+    wakes, sleeps = (re.findall("`(.+?)`", part) for part in re.search("wakes for (.+) It sleeps (.+)", page).groups())
+    async with LocalCluster() as cluster, cluster.connect() as viewer:
+        names = {"connect": lambda _, client_id: cluster.connect(client_id), "url": "", "asyncio": asyncio}
+        names |= {"read_no2": lambda: 45, "client": viewer}
+        exec(f"async def run():\n{indent(loop, '  ')}\nasync def ride():\n{indent(bus, '  ')}", names)
+        await names["ride"]()
+        await viewer.subscribe_many(sleeps)
+        sensor = asyncio.create_task(names["run"]())
+        point = cluster._assembly.roles[cluster._assembly.connection_points()[0]].machine
+        async for _, card in viewer.sources("station == 28"):
+            assert card.publisher == "station-28"
+            break
+        assert point.gauges()["sources_wanted"] == 0
+        assert (await anext(await viewer.subscribe_many(wakes))).attributes["no2"] == 45
+        sensor.cancel()
+        await asyncio.wait([sensor])
+
+
+@conversation
+async def test_awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_returns():
+    async with LocalCluster() as cluster, cluster.connect() as viewer:
+        async with cluster.connect() as tidy:
+            await tidy.advertise(station=1)
+        lost = await cluster.connect("lost", reconnect=False)
+        await lost.advertise(station=2)
+        lost._channel.link.abort()
+        await (await viewer.subscribe("station == 1")).awake(10)
+        second = await viewer.subscribe("station == 2")
+        with pytest.raises(TimeoutError):
+            await second.awake(0.3)
+        async with cluster.connect("lost") as returned:
+            assert (await returned.advertise(station=2)).wanted
+            await second.awake(10)
