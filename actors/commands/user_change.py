@@ -33,6 +33,7 @@ from cluster.errors import KittiwakeError
 from cluster.users.document import UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE
 from cluster.users.named_files import NamedFiles
+from cluster.users.names import INTERNAL_USER
 from cluster.users.permission import role_warnings
 
 IN_FORCE_S = 30.0
@@ -187,4 +188,6 @@ async def open_connections(config: Config) -> int:
     if admin is None or (await admin.users())["version"]:
         return 0
     connected: int = (await admin.status())["sessions"]
-    return connected
+    # The cluster's own clients, such as an uplink, reconnect with their login.
+    own = (await admin.clients(f"{INTERNAL_USER}/"))["clients"] if connected else []
+    return max(connected - sum(1 for one in own if one["connected"]), 0)
