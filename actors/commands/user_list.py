@@ -15,6 +15,7 @@ from actors.storage.stored_users import users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import User
+from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import parse_secret
 from cluster.users.usage import Usage
 
@@ -31,7 +32,8 @@ def show_users(config: Config, *, as_json: bool) -> None:
     documents = []
     for name in dict.fromkeys([*users, *(usage or ())]):
         one = users.get(name)
-        rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", "a token or the directory"))
+        unlisted = "the cluster's own secret" if name == INTERNAL_USER else "a token or the directory"
+        rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", unlisted))
         documents.append({"name": name, "role": one.role if one else None, "disabled": bool(one and one.disabled)})
         if usage is not None:
             used = usage.get(name, Usage())

@@ -44,10 +44,16 @@ class UplinkReport(msgspec.Struct, frozen=True):
     """The problems of the privacy rules."""
 
     def is_healthy(self, max_cut_s: float) -> bool:
-        return not self.problems and all(one.is_healthy(max_cut_s) for one in (self.up, self.down) if one is not None)
+        down = self.down
+        if down is not None and not down.source_connected and not self.up.connected:
+            down = msgspec.structs.replace(down, problems=[])  # it is the same outage, which `max_cut_s` limits
+        return not self.problems and all(one.is_healthy(max_cut_s) for one in (self.up, down) if one is not None)
 
     def lines(self) -> list[str]:
-        down = [] if self.down is None else ["", f"{self.destination} -> {self.name}", *status_lines(self.down)]
+        down = []
+        if self.down is not None:  # its lines `uplink` and `interest` would describe the local broker
+            details = [line for line in status_lines(self.down) if not line.startswith(("uplink", "interest"))]
+            down = ["", f"{self.destination} -> {self.name}", *details]
         return [f"{self.name} -> {self.destination}", *status_lines(self.up), *self.problems, *down]
 
 

@@ -69,6 +69,19 @@ def _is_revealed(document: Any, root: str, attributes: Mapping[str, Any]) -> boo
     return True
 
 
+def is_json_document(value: Any) -> bool:
+    """Return whether an attribute is a JSON object or array written as text, whose members no rule has seen."""
+    if type(value) is not str or not value.lstrip().startswith(("{", "[")):
+        return False
+    try:
+        _parse(value)
+    except RecursionError:
+        return True
+    except ValueError:
+        return False
+    return True
+
+
 def is_payload_copy(value: Any, payload: bytes) -> bool:
     """Return whether an attribute repeats a whole InfluxDB or Ultralight payload, as `value` does for short ones."""
     return type(value) is str and ("=" in value or "|" in value) and value == short_text(payload)

@@ -21,7 +21,7 @@ from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import TopicMeaning
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
 from cluster.uplink.privacy.names import Names, nested_views, paths_of
-from cluster.uplink.privacy.payloads import checked_content, is_payload_copy, masked
+from cluster.uplink.privacy.payloads import checked_content, is_json_document, is_payload_copy, masked
 from cluster.uplink.privacy.results import query_of, refusal_of
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
 from cluster.uplink.reading import Leaves, Reading, Withheld
@@ -34,6 +34,7 @@ EXPLANATIONS: Final = {
     "unknown": "`never` is unknown for it, because an attribute is missing or has another type",
     "coarsen": "an attribute of `coarsen` is not a number, a whole place or a time",
     "payload": "its payload gives no attributes, so the rules cannot check it; `raw` can release it",
+    "internal": "it is the state of the NGSI server, which never leaves",
     "withdrawal": "it withdraws a retained reading, which is applied upstream only if that reading has left",
 }
 """Why a reading stays on the site, by the label of its counter."""
@@ -41,6 +42,9 @@ EXPLANATIONS: Final = {
 TOPIC: Final = "topic"
 PUBLISHER_NAMES: Final = ("edge.publisher", "origin.publisher")
 RESULT_TIMES: Final = ("at", "since")
+INTERNAL_NAMES: Final = frozenset({"ngsi.writer", "ngsi.subscription"})
+INTERNAL_KEYS: Final = ("ngsi#writer", "ngsi#subscription#")
+"""The retained publications in which the NGSI server keeps its token, and subscriptions with their credentials."""
 KEY_BYTES: Final = 16
 
 
@@ -93,6 +97,8 @@ class Privacy:
         """Return what may leave of a reading, which is changed in place, or the label of the rule that withholds it."""
         if reading.publisher.startswith(PUBLISHER_PREFIX):
             return self._apply_to_result(reading)
+        if reading.key.startswith(INTERNAL_KEYS) or not INTERNAL_NAMES.isdisjoint(reading.attributes):
+            return Withheld("internal")
         if not self._has_rules:
             return Leaves(reading)
         if reading.is_withdrawal:
@@ -111,7 +117,7 @@ class Privacy:
         """
         if self.settings.readings == NONE:
             return NOTHING
-        if not self._hides_values:
+        if not self._has_rules:
             return interest
         form = tuple(dict.fromkeys(tuple(filter(self._is_unchanged, atoms)) for atoms in interest))
         return ((),) if () in form else form
@@ -153,10 +159,16 @@ class Privacy:
             attributes, private = self._changed_attributes(raw, meaning, computed)
         except UndecidedError:
             return Withheld("coarsen")
+        is_changed = not raw.items() <= attributes.items()
+        is_checked = self._has_rules and (is_changed or not evaluate(self._raw, raw))
+        if is_checked:
+            attributes = {
+                name: one for name, one in attributes.items() if not is_json_document(one)
+            } | self.settings.set
         if content is not None and TOPIC not in attributes:
             content = None
-        elif content is not None and not (raw.items() <= attributes.items() and evaluate(self._raw, raw)):
-            if not raw.items() <= attributes.items() and is_payload_copy(raw.get(meaning.value), content.payload):
+        elif content is not None and is_checked:
+            if is_changed and is_payload_copy(raw.get(meaning.value), content.payload):
                 attributes.pop(meaning.value, None)
             own = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
             if (content := checked_content(content, own, attributes, meaning.value)) is None:

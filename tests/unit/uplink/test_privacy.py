@@ -8,11 +8,13 @@ import random
 import cbor2
 import pytest
 
+from actors.ngsi.storage import WRITER
 from cluster.config import config_from, settings_from
 from cluster.errors import ConfigError
 from cluster.language.filter import parse
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NOTHING
+from cluster.ngsi.publication import SUBSCRIPTION
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.uplink.privacy.results import definitions_of, with_private_input_excluded
@@ -107,6 +109,7 @@ ENVELOPE = {"gps": {"latitude": 40.4172, "longitude": -3.7037}, "data": {"kind":
         ({"kind": "air", "user": AIR, "camera": {"url": "Anabel.jpg"}}, "a", None),
         ({"kind": "air", "name": {"first": "Anabel"}, "power": [2349, 1]}, "a", None),
         ([AIR, {"kind": "air"}], "a", None),
+        ({"kind": "air", "entity": json.dumps(AIR)}, "a", None),
         (b'{"kind": "air", "power": 2349, "power": 2300}', "a", None),
         (b'{"kind": "air"} Anabel', "a", None),
         (b'{"kind": "air", "n\\u0061me": "Anabel"}', "a", None),
@@ -156,6 +159,11 @@ def test_an_opaque_payload_leaves_only_without_rules_or_by_raw():
     rules = privacy(without=["name"], raw='topic starts_with "camera/"')
     assert leaving(rules, image()) == image()
     assert leaving(rules, message({"name": "Ana", "n": 1}, "camera/1")).content.payload == b'{"n":1}'
+
+
+def test_the_state_of_the_ngsi_server_stays_even_without_rules():
+    for reading in (Reading({WRITER: "token"}), Reading({SUBSCRIPTION: "{}"}), Reading({}, key="ngsi#subscription#1")):
+        assert privacy().apply(reading) == Withheld("internal")
 
 
 def test_only_and_readings_are_allow_lists():
