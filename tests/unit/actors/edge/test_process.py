@@ -10,7 +10,6 @@ import sys
 import pytest
 
 from bench.common.brokers import command_process
-from bench.common.process import free_ports
 from bench.edge import footprint
 from cluster import connect
 from tests.edge_broker import edge_broker
@@ -31,10 +30,12 @@ def only_the_extra(tmp_path):
 
 @pytest.mark.parametrize("commands", [("edge", "edge"), slow(("edge", "up", "edge"))], ids="-".join)
 @conversation
-async def test_a_site_keeps_its_data_and_outbox_from_start_to_start(tmp_path, monkeypatch, only_the_extra, commands):
+async def test_a_site_keeps_its_data_and_outbox_from_start_to_start(
+    tmp_path, monkeypatch, only_the_extra, unreachable, commands
+):
     (site := tmp_path / "site").mkdir()
-    port, everything = free_ports(1), os.environ.get("PYTHONPATH", "")
-    keys = {"upstream": f"127.0.0.1:{port}", "outbox": {"send": "all"}, "web": {"enabled": False}}
+    everything = os.environ.get("PYTHONPATH", "")
+    keys = {"upstream": unreachable, "outbox": {"send": "all"}, "web": {"enabled": False}}
 
     async def kittiwake(*words):
         line = [sys.executable, "-m", "actors.cli", *words, "--config", site / "config.yaml"]

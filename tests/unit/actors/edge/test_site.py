@@ -19,7 +19,6 @@ from actors.edge import privacy_file
 from actors.edge.broker import single_process_broker
 from actors.edge.settings import load_edge_settings
 from actors.edge.site import Site
-from bench.common.process import free_ports
 from cluster import connect
 from cluster.config import load_config
 from cluster.errors import ConfigError
@@ -96,8 +95,8 @@ async def test_a_site_with_users_sends_what_its_rules_allow_and_receives_command
 
 
 @conversation
-async def test_an_outage_is_healthy_until_max_cut(tmp_path):
-    path = write(tmp_path, upstream=f"127.0.0.1:{free_ports(1)}", down="exists on")
+async def test_an_outage_is_healthy_until_max_cut(tmp_path, unreachable):
+    path = write(tmp_path, upstream=unreachable, down="exists on")
     async with edge(path):
         await status_when(path, lambda one: one["up"]["cut_s"] > 0)
         assert [(await ask(path, "status", "--max-cut", limit)).exit_code for limit in ("1h", "0")] == [0, 1]
