@@ -52,6 +52,7 @@ async def _serve() -> None:
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent also gets Ctrl-C, and then closes stdin
     logging.basicConfig(format="kittiwake: %(message)s")
+    logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of each rollback on a lost connection
     gc.set_threshold(20_000)  # a batch allocates thousands of objects that are freed without the collector
     import uvloop
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
 
@@ -45,8 +46,13 @@ def values_of(notification: Notification) -> Mapping[str, Any]:
     return own | {name: value for name, value in facts.items() if value is not None}
 
 
-def iso_time(unix_s: float) -> str:
-    return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
+@lru_cache(maxsize=64)  # the publications of one batch share their time
+def iso_time(unix_s: float, precision: str = "seconds") -> str:
+    """Format a time in ISO 8601. A device's clock can be beyond the calendar, which must not stop a sink."""
+    try:
+        return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec=precision).replace("+00:00", "Z")
+    except (ValueError, OverflowError, OSError):
+        return f"invalid time {unix_s:g}"
 
 
 def render(template: str | None, sink: str, notification: Notification) -> str:

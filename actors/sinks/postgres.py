@@ -13,10 +13,7 @@ position, so that a notification still becomes a dead letter if the process dies
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
-from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -26,7 +23,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from actors.sinks.consumer import ERROR_CHARACTERS, DeliveryError, Destination
 from actors.sinks.files import url_of
-from actors.sinks.messages import values_of
+from actors.sinks.messages import iso_time, values_of
 from cluster.client import Notification
 from cluster.config.sinks import PostgresSink
 from cluster.errors import ConfigError
@@ -160,7 +157,7 @@ class PostgresDestination(Destination):
             rest, at = dict(values_of(notification)), notification.at
         else:
             rest, at = notification.attributes.copy(), notification.time
-        row: list[Any] = [_timestamp(at), notification.publisher, notification.sequence]
+        row: list[Any] = [iso_time(at, "auto"), notification.publisher, notification.sequence]
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
         for name, convert in self._named.items():
@@ -179,11 +176,6 @@ def _describe(error: psycopg.Error) -> str:
     return " ".join((error.diag.message_primary or str(error)).split())[:ERROR_CHARACTERS]
 
 
-@lru_cache(maxsize=64)  # the publications of one batch share their time
-def _timestamp(unix_s: float) -> str:
-    return datetime.fromtimestamp(unix_s, UTC).isoformat()
-
-
 def _converter(sql_type: str) -> Callable[[Any], Any]:
     """Return the function that converts a value for a column. PostgreSQL parses the result, or refuses the row."""
     kind = sql_type.lower()
@@ -197,7 +189,6 @@ def _converter(sql_type: str) -> Callable[[Any], Any]:
 
 
 def _as_timestamp(value: Any) -> Any:
-    with contextlib.suppress(ValueError, OverflowError):
-        if (unix_s := unambiguous_seconds_at(value)) is not None:
-            return _timestamp(unix_s)
+    if (unix_s := unambiguous_seconds_at(value)) is not None:
+        return iso_time(unix_s, "auto")
     return f"not an unambiguous time: {value}"  # PostgreSQL refuses this, instead of guessing the month

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import time
 from typing import Any
 
 import msgspec
@@ -23,7 +24,8 @@ from cluster.users.names import INTERNAL_USER, prefix_of
 
 WINDOWS = {"webhook": 256, "apprise": 16, "postgres": 8192, "kafka": 4096}
 """The receive window for each kind of destination. For those that write batches, it is two batches."""
-RESTART_S = 5.0
+RESTART_S_MAX = 60.0
+"""The longest delay before a failed sink starts again. Frequent refused logins would lock its user out."""
 SESSION_VARIABLE = "sink_session"
 """The context variable with a random id of the durable session. The broker's own session numbers can repeat."""
 
@@ -90,7 +92,9 @@ class SinkRunner:
 
     async def run(self) -> None:
         """Run the sink until cancelled."""
+        delay_s = self._retry_s[0]
         while self._settings.enabled:
+            begun_s = time.monotonic()
             try:
                 async with self._client() as client:
                     await self._deliver(client)
@@ -99,7 +103,10 @@ class SinkRunner:
                     log.exception("sink %s has failed", self._name)
                 self._progress.record_failure(f"sink {self._name}", error)
                 self._progress.state = "failed"
-            await asyncio.sleep(min(RESTART_S, 5 * self._retry_s[0]))
+            if time.monotonic() - begun_s > RESTART_S_MAX:
+                delay_s = self._retry_s[0]
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, RESTART_S_MAX)
 
     def _client(self) -> Client:
         config, settings = self._config, self._settings

@@ -73,6 +73,13 @@ def test_names_and_values_stay_data(store_url):
     ]
 
 
+def test_a_time_that_is_ambiguous_or_beyond_the_calendar_is_rejected(store_url):
+    times = ["2026-03-02T10:00:00.5+01:00", "02/03/2026", 1e300, True, "yesterday"]
+    rows = [notification(position, seen=one) for position, one in enumerate(times, 1)]
+    assert list(asyncio.run(write(store_url, rows, columns={"seen": "timestamptz"}))) == [2, 3, 4, 5]
+    assert query(store_url, "SELECT seen FROM r") == [(datetime(2026, 3, 2, 9, 0, 0, 500_000, UTC),)]
+
+
 def test_a_trial_leaves_nothing_behind(store_url):
     assert asyncio.run(write(store_url, batch(1, 2), is_trial=True)) == {}
     assert query(store_url, "SELECT to_regclass('r'), to_regclass('kittiwake_sinks')") == [(None, None)]
