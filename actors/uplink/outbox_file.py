@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from actors.storage.database import open_database, transaction
+from actors.storage.full_disk import is_disk_full
 from cluster.uplink.store import DiskError, Numbered, Waiting
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
@@ -20,8 +21,11 @@ FORMAT = 1
 RESERVE_BYTES = 64 << 20
 """The free space below which no readings are added, unless it is more than a tenth of the disk.
 
-SQLite needs space even to delete, so an outbox that had filled its disk could never drain.
+SQLite needs space even to delete, so an outbox on a full disk could never drain.
 """
+BALLAST_BYTES = 8 << 20
+"""The size of a file that a backlog keeps beside it, and deletes if other files fill the disk."""
+BACKLOG_PAGES = 256
 REFUSED_MAX, REFUSED_BYTES = 10_000, 4096
 """How many refused readings are kept. A larger one takes one place for each REFUSED_BYTES."""
 VACUUM_PAGES = 4096
@@ -48,7 +52,7 @@ class OutboxFile:
     """The SQLite store of an outbox. The constructor raises StoreError if the file is locked or damaged."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path, self._ballast = path, path.with_name(f"{path.name}-reserve")
         self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
 
     def close(self) -> None:
@@ -68,18 +72,33 @@ class OutboxFile:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
-        with self._errors(), transaction(self._database):
-            yield
+        try:
+            with self._errors(), transaction(self._database):
+                yield
+        except DiskError as error:
+            if is_disk_full(error):
+                # After a checkpoint, the next transactions overwrite the write-ahead log instead of extending it.
+                with contextlib.suppress(OSError, sqlite3.Error):
+                    self._ballast.unlink(missing_ok=True)
+                    self._database.execute("PRAGMA wal_checkpoint(RESTART)")
+            raise
 
     def lacks_space(self) -> bool:
         with self._errors():
             usage = shutil.disk_usage(self._path.parent)
         missing_bytes = min(RESERVE_BYTES, usage.total // 10) - usage.free
         if missing_bytes <= 0:
+            self._keep_ballast(min(BALLAST_BYTES, -missing_bytes))
             return False
         [(pages,)], [(page_bytes,)] = self._rows("PRAGMA freelist_count"), self._rows("PRAGMA page_size")
         # An empty outbox must go on forwarding, although other files have filled the disk.
         return bool(pages * page_bytes < missing_bytes and self.waiting(0, 1, 1))
+
+    def _keep_ballast(self, size: int) -> None:
+        if not self._ballast.exists() and self._rows("PRAGMA page_count")[0][0] > BACKLOG_PAGES:
+            with self._errors():
+                self._ballast.touch(0o600)
+                self._ballast.write_bytes(bytes(size))
 
     def load(self, name: str) -> bytes | None:
         return next((value for (value,) in self._rows("SELECT value FROM state WHERE name = ?", name)), None)

@@ -299,7 +299,7 @@ class Uplink:
         if not first or self._must_wait(self._form(first[0].entry, is_replaced=first[0].key is None)):
             return False
         rows = store.waiting(place, min(max(limit, BATCH // 4), BATCH), BATCH_BYTES)
-        self._outbox.delete(rows[: self._admit_rows(rows, limit, prepared)])
+        self._admit_rows(rows, limit, prepared)
         return True
 
     def _must_wait(self, form: Leaves | Withheld | None) -> bool:
@@ -308,8 +308,8 @@ class Uplink:
         is_held = type(form) is Leaves and (form.not_before_us > self._now_us or form.reading.key in withdrawals)
         return is_held or len(withdrawals) >= self._settings.window
 
-    def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> int:
-        """Number up to `limit` of these readings and discard the unwanted ones. Return how many are done with."""
+    def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> None:
+        """Number up to `limit` of these readings and discard the unwanted ones."""
         outbox, state = self._outbox, self._outbox.state
         numbered: list[Numbered] = []
         done = 0
@@ -329,8 +329,8 @@ class Uplink:
                 not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal
             ):
                 self._replace(row.key, reading, state.last_sequence + len(numbered))
+        outbox.delete(rows[:done])  # first, so that the numbered readings reuse their space
         outbox.number(numbered)
-        return done
 
     def _replace(self, key: str, sent: Reading | None, sequence: int) -> None:
         """Record what a key's newest reading has left retained upstream, and withdraw what it makes obsolete."""

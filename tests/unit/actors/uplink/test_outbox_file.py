@@ -63,3 +63,13 @@ def test_only_the_latest_refused_readings_are_kept(store, monkeypatch):
     with store.transaction():
         assert [store.add_refused(bytes([n]), "no") for n in range(3)] == [0, 0, 1]
     assert store.refused() == [(b"\1", "no"), (b"\2", "no")]
+
+
+def test_a_backlog_gives_up_its_reserve_when_the_disk_is_full(store, tmp_path):
+    fill(store, range(1, 1200))
+    assert not store.lacks_space()
+    assert (tmp_path / "outbox.db-reserve").stat().st_size == outbox_file.BALLAST_BYTES
+    store._database.execute("PRAGMA max_page_count = 1")
+    with pytest.raises(DiskError, match="full"):
+        fill(store, range(1200, 1300))
+    assert not (tmp_path / "outbox.db-reserve").exists()
