@@ -111,7 +111,7 @@ class EndConnection:
 
     Args:
         post: Runs a function between two turns of the uplink, in order. Only such functions may use the end.
-        disconnected: Tells the uplink that the end's connection has ended.
+        disconnected: Notifies the uplink that the end's connection has ended.
     """
 
     def __init__(
