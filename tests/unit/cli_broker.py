@@ -133,7 +133,7 @@ class FakeClient:
         return await self.subscribe_many([filter])
 
     async def subscribe_many(
-        self, filters: Iterable[str], *, policy: str = "block", initial: str = "none"
+        self, filters: Iterable[str], *, policy: str = "block", initial: str = "none", wakes: bool = True
     ) -> FakeStream:
         policy_of(policy)
         self.broker.initials.append(initial)

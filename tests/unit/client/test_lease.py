@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import pytest
 
-from cluster.client import Interest, connect_sync
+from cluster.client import Interest, connect, connect_sync
 from cluster.client.core.sources import TOO_OLD, Sources
 from cluster.wire.codec import decode_client_frame
 from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, LeaseRenewed, RenewLease
@@ -89,3 +90,17 @@ async def test_the_blocking_source(tmp_path):
 
     async with edge_broker(tmp_path) as broker:
         await asyncio.to_thread(program, broker.url)
+
+
+@conversation
+async def test_sub_wakes_a_source_unless_it_is_asked_not_to(tmp_path):
+    async with edge_broker(tmp_path) as broker, connect(broker.url) as sensor:
+        for station, options in enumerate([(), ("--no-wake",)]):
+            command = ["sub", f"station == {station}", "--url", broker.url, "--limit", "1", *options]
+            pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
+            process = await asyncio.create_subprocess_exec(sys.executable, "-m", "actors.cli", *command, **pipes)
+            assert await process.stderr.readline() == b"subscribed\n"
+            source = await sensor.advertise(station=station)
+            await source.publish(valid_for=1)
+            await process.communicate()
+            assert source.wanted == (not options)

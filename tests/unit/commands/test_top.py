@@ -100,6 +100,13 @@ DECISION = {
 HELD = {"decision": msgspec.to_builtins(Decision(at_s=1.8e9, epoch=12, held="warm-up")), "outcome": "", "reason": ""}
 
 
+def test_the_title_counts_the_sources_of_all_connection_points() -> None:
+    shown = view({"connection_point": 2})
+    for member in shown.status["members"]:
+        member["counters"] = {"sources": 600, "sources_wanted": 20}
+    assert "7 clients, 1,200 sources (40 wanted)" in screen(shown, 140, 40)[0]
+
+
 def test_a_wide_screen_shows_all() -> None:
     lines = screen(view(operations=[OPERATION, ABORTED], decisions=[DECISION, HELD]), 140, 40)
     assert lines[0] == "kittiwake local: serving, view 12, 7 clients" + " " * 88 + "12:34:56"
