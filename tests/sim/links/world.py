@@ -164,6 +164,9 @@ class SimulatedLink:
         for wire in self.wires:
             wire.receive()
         self.machine.turn(self.world.now)
+        source = self.cities[0]
+        if (taken := self.machine.status().taken) > len(source.published):
+            raise Violation(f"a link has taken {taken} readings, and city {source.number} has published fewer")
         if self.world.happens("link crashes", 0.01):  # after the commit, and before anything is written
             self.restart(self.world.chance.choice((0, 500, 8000)))
         for wire in self.wires:
