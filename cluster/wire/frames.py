@@ -49,7 +49,6 @@ nil. Its bytes reach the matchers unchanged.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Literal
 
 import msgspec
@@ -312,7 +311,7 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
     """uint64 positions of notifications to redeliver, up to `max_deliver` times."""
     handed: bytes = b""
     """uint64 positions of notifications that were passed to the application and are not acknowledged yet."""
-    rejected: Sequence[tuple[int, str]] = ()
+    rejected: tuple[tuple[int, str], ...] = ()
     """(position, reason) of notifications that become dead letters at once. They are applied before the others."""
 
 

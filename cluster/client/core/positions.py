@@ -220,7 +220,7 @@ class Positions:
 
     def report(self) -> list[bytes]:
         """Return the frames (Consumed, Settle) for acknowledgements, refusals and deliveries not yet reported."""
-        rejected, self._rejected = self._rejected, []
+        rejected, self._rejected = tuple(self._rejected), []
         frames = [
             encode_frame(Settle(b"", b"", b"", rejected[first : first + REJECTIONS_PER_FRAME]))
             for first in range(0, len(rejected), REJECTIONS_PER_FRAME)

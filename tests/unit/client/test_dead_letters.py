@@ -37,7 +37,7 @@ def test_a_new_connection_repeats_a_window_of_rejections_before_the_acknowledgem
         positions.reject(position, "é" * 200)
     positions.report()
     positions.connecting()
-    assert reported(positions) == [Settle(b"", b"", b"", [(2, "é" * 128), (3, "é" * 128)]), Consumed(3)]
+    assert reported(positions) == [Settle(b"", b"", b"", ((2, "é" * 128), (3, "é" * 128))), Consumed(3)]
 
 
 def test_an_old_broker_is_not_sent_a_rejection():
