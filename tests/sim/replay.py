@@ -217,7 +217,7 @@ class World:
         )
         self.now_ms, self.connections, self.wires, self.slow_work, self.slow_lanes = 1000, 0, {}, [], set()
         self.records = defaultdict(list)
-        self.hit = None
+        self.hit, self.reads = None, 0
         self.assembly = Assembly(config, self._output, lambda: START_US + 1000 * self.now_ms)
         self.assembly.stopper, self.assembly.instruct = self._stop, self._instruct
         self.publishers = [Publisher(self, name) for name in "pqrs"]
@@ -298,7 +298,8 @@ class World:
         self.assembly.see_flushed(sender)
 
     def _up(self, wire):
-        self.assembly.feed(wire.peer, ClientBytes(wire.number, wire.up.pop(0), START_US + 1000 * self.now_ms))
+        self.reads += 1  # no two reads have the same time
+        self.assembly.feed(wire.peer, ClientBytes(wire.number, wire.up.pop(0), START_US + 1000 * self.now_ms + self.reads))
 
     def step(self):
         """Run one event that can happen next, and return whether there was any."""
@@ -378,7 +379,7 @@ class World:
         self.check()
 
     def heal(self, is_done):
-        for _ in range(600):
+        for ticks in range(1, 600):
             for _ in range(20_000):
                 if not self.step():
                     break
@@ -387,6 +388,8 @@ class World:
             self.tick()
             for client in self.clients:
                 client.connect()
+                if ticks % 40 == 0:  # the SDK gives up on a migration that the cluster has cancelled
+                    client.lose(client.former)
             for subscriber in (self.early, *self.late):
                 subscriber.work()
         raise AssertionError(f"never at rest: {[(one[1].client_id, step_of(one[2])) for one in self.replays()]}")
