@@ -29,6 +29,7 @@ from autoscaler.controller import Memory
 from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.past import replay
 from cluster.connection_point.rules.folded_subscription import FoldStatus
 from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.folding import fold
@@ -123,6 +124,7 @@ def formats():
     others = [
         Format("sessions", session_store.FORMAT, sessions),
         Format("rule-state", fold.FORMAT, describe_types(state=fold.FoldState, step=fold.RowStep)),
+        Format("replay", replay.FORMAT, describe_types(position=replay.SavedPosition)),
         Format("output", manifest.FORMAT, output),
         Format("history", index.FORMAT, history),
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),

@@ -29,7 +29,7 @@ from cluster.client.core.outcomes import Ended, Moving, Restored
 from cluster.client.core.protocol import ClientProtocol, Durable
 from cluster.client.core.publishing import Offer
 from cluster.client.core.served import ServedPast
-from cluster.connection_point.past import feeding, replays
+from cluster.connection_point.past import cuts, feeding, replays
 from cluster.connection_point.past.replay import Replay
 from cluster.exit_point.cuts import Cuts
 from cluster.exit_point.machine import ExitPoint
@@ -202,14 +202,15 @@ class Subscriber(Client):
 class World:
     """One seed: a cluster with `output.all`, its network and its clients."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, **sizes):
         rng = self.rng = random.Random(seed)
         self.aim = AIMS[seed % len(AIMS)]
         self.has_store = rng.random() < 0.5
         self.fault_rate = rng.choice([0, 0.02, 0.06])
         config = settings.Config(
-            layers=settings.Layers(**{f"{layer}s": rng.randint(1, 2) for layer in LAYERS}),
+            layers=settings.Layers(**{f"{layer}s": rng.randint(1, 2) for layer in LAYERS} | sizes),
             timing=settings.Timing(client_heartbeat_ms=10**8, role_heartbeat_ms=10**6, role_lost_ms=10**8),
+            folding=settings.FoldingSettings(grace_ms=500),
             transitions=settings.Transitions(move_clients_ms=500),
             output=settings.OutputSettings(path="output", all=True),
             flow=settings.Flow(queue_messages=rng.choice([3, 30]), stall_ms=10**8),
@@ -299,7 +300,9 @@ class World:
 
     def _up(self, wire):
         self.reads += 1  # no two reads have the same time
-        self.assembly.feed(wire.peer, ClientBytes(wire.number, wire.up.pop(0), START_US + 1000 * self.now_ms + self.reads))
+        self.assembly.feed(
+            wire.peer, ClientBytes(wire.number, wire.up.pop(0), START_US + 1000 * self.now_ms + self.reads)
+        )
 
     def step(self):
         """Run one event that can happen next, and return whether there was any."""
@@ -310,7 +313,11 @@ class World:
         found += [partial(wire.client.receive, wire) for wire in self.wires.values() if wire.down]
         if not found or self.rng.random() < 0.3:
             found += [partial(assembly.sync, peer) for peer in assembly.unsynced()]
-            found += [lambda at=at: self.slow_work.pop(at)() for at in range(len(self.slow_work))]
+            found += [
+                lambda at=at: self.slow_work.pop(at)()
+                for at, work in enumerate(self.slow_work)
+                if work.args[0] not in self.slow_lanes
+            ]
         if found:
             self.rng.choice(found)()
         return bool(found)
@@ -342,9 +349,9 @@ class World:
         if what < self.fault_rate and self.assembly.coordinator._shared.recovery is None:
             self.fault(rng.choice(FAULTS), rng.choice(self.assembly.connection_points()), rng.choice(self.clients))
         elif what < 0.12:
-            # A stalled lane keeps publications in flight across a whole step of the seam.
+            # A stalled lane, or a process with a stalled disk, holds up part of a step of the seam.
             lanes = list(product(sorted(self.assembly.roles), repeat=2))
-            self.slow_lanes = set(rng.sample(lanes, rng.choice([0, len(lanes) // 5])))
+            self.slow_lanes = set(rng.sample([*lanes, *sorted(self.assembly.roles)], rng.choice([0, len(lanes) // 5])))
         elif what < 0.14:
             subscriber.is_paused = not subscriber.is_paused
         elif what < 0.2:
@@ -361,10 +368,7 @@ class World:
             self.tick()
 
     def run(self):
-        self.early.subscribe()
-        self.heal(lambda: self.early.after is not None)
-        for _ in range(12):
-            self.rng.choice(self.publishers).publish()
+        self.start()
         for _ in range(2500):
             if not self.step() or self.rng.random() < 0.1:
                 self.act()
@@ -372,9 +376,27 @@ class World:
             if (found := next(iter(aimed), None)) is not None and self.rng.random() < 0.1:
                 self.hit = self.aim
                 self.fault(self.aim[1], found[0], next(one for one in self.late if one.name == found[1].client_id))
-        self.slow_lanes = set()
+        self.finish()
+
+    def start(self):
+        self.early.subscribe()
+        self.heal(lambda: self.early.after is not None)
+        self.publish(3)
+
+    def publish(self, count):
+        for publisher in self.publishers * count:
+            publisher.publish()
+
+    def subscribe(self):
         for one in self.late:
             one.subscribe()
+
+    def wait(self, ticks):
+        self.heal(partial(next, iter([False] * ticks + [True])))
+
+    def finish(self):
+        self.slow_lanes = set()
+        self.subscribe()
         self.heal(self._is_at_rest)
         self.check()
 
@@ -435,6 +457,83 @@ class World:
             assert rule.received[name] == results, f"rule got {rule.received[name]} of {name}, not {results}"
 
 
+# Schedules that random seeds rarely reach
+
+
+def matcher_lags(seed):
+    """One matcher has matched publications before the subscriptions arrive, and the other has yet to receive them."""
+    _subscribe_while_stalled(seed, [(Peer("access_point", 0), Peer("matcher", seed % 2))])
+
+
+def results_lag(seed):
+    """Publications were matched before the subscriptions arrived, and the results have yet to reach the exit point."""
+    _subscribe_while_stalled(seed, [(Peer("matcher", slot), Peer(EXIT_POINT, 0)) for slot in (0, 1)])
+
+
+def _subscribe_while_stalled(seed, lanes):
+    world = World(seed, access_points=1, matchers=2)
+    world.start()
+    world.wait(3)
+    world.slow_lanes = set(lanes)
+    world.publish(3)
+    world.wait(1)
+    world.subscribe()
+    world.wait(10)
+    world.finish()
+
+
+def publishers_move_during_a_cut(seed):
+    """One exit point answers the cut and leaves. The other answers after it has taken over the publishers."""
+    world = World(seed, exit_points=2)
+    world.start()
+    world.slow_lanes = {Peer(EXIT_POINT, 0)}
+    with patch.object(cuts, "REPEAT_MS", 10**6):
+        world.subscribe()
+        world.wait(5)
+        world.publish(3)
+        world.wait(1)
+        world.assembly.request(OperatorRequest("scale", b'{"exit_points": 1}'))
+        world.wait(10)
+        world.publish(3)
+        world.wait(1)
+        world.slow_lanes = set()
+        world.wait(1)
+    world.finish()
+
+
+def publisher_stays_away(seed):
+    """A crash loses the notifications of stored rows. Their publishers stay away, so only the output has them."""
+    world = World(seed, connection_points=2, exit_points=1)
+    world.has_store, points = False, [Peer(CONNECTION_POINT, slot) for slot in (0, 1)]
+    for client in world.clients:
+        while client.wire is None or client.wire.peer != points[client in world.publishers]:
+            client.lose(client.wire)
+            world.heal(lambda: len(world.assembly.serving) == 2)
+            client.connect()
+    world.start()
+    world.subscribe()
+    world.wait(10)
+    world.slow_lanes = {lane := (Peer(EXIT_POINT, 0), points[0])}
+    world.publish(2)
+    world.wait(0)
+    world.assembly.lanes.pop(lane)
+    world.slow_lanes, world.clients = set(), [world.early, *world.late]
+    world.crash(points[1])
+    world.wait(20)
+    world.clients += world.publishers
+    stored = world.late[0].received
+    assert all(len(stored[one.name]) == sum(bool(reading["k"]) for reading in one.readings) for one in world.publishers)
+    world.finish()
+
+
+SCHEDULES = {
+    "cut-without-barrier": results_lag,
+    "cut-before-release": matcher_lags,
+    "cut-survives-view-change": publishers_move_during_a_cut,
+    "recovery-ignored": publisher_stays_away,
+}
+"""The schedules, each under the mutant that it catches."""
+
 # Mutants
 
 
@@ -471,20 +570,21 @@ MUTANTS = {
     "no-marks": (feeding, "_new_of", lambda replay, chunk: chunk),
     "marks-not-stored": (Replay, "resume", _forgets_marks),
     "position-not-moved": (replays.Replays, "take_over", lambda *_: None),
-    "position-erased-with-rule": (Replay, "save_again", lambda self: None),
     "overflow-stays-live": (Replay, "interrupt", _keeps_full_backlog),
     "recovery-ignored": (replays.Replays, "recover", lambda self: None),
     "client-without-marks": (ServedPast, "__init__", _client_without_marks),
 }
 
 
-def run(seed, mutant=None):
-    """Run one seed, and return the (step, fault) that it has hit, or None."""
+def run(seed, mutant=None, schedule=None):
+    """Run one seed, with a fixed schedule if one is given. Return the (step, fault) that it has hit, or None."""
     with ExitStack() as stack:
         stack.enter_context(patch.multiple(replays, CUT_MS=100, CHECKPOINT_MS=300, ROUND_US=8, READ_AHEAD=4))
         stack.enter_context(patch("cluster.connection_point.past.replay.SNAPSHOT_SLACK", 4))
         if mutant is not None:
             stack.enter_context(patch.object(*MUTANTS[mutant]))
+        if schedule is not None:
+            return schedule(seed)
         world = World(seed)
         world.run()
         return world.hit
@@ -500,7 +600,7 @@ def main():
     for mutant in [None] if arguments.mutants is None else arguments.mutants or MUTANTS:
         for seed in range(arguments.first, arguments.first + arguments.seeds):
             try:
-                hits[run(seed, mutant)] += 1
+                hits[run(seed, mutant, SCHEDULES.get(mutant))] += 1
             except AssertionError as error:
                 print(f"{mutant or 'failed'}: seed {seed}: {str(error)[:300]}", flush=True)
                 if mutant:

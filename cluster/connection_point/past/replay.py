@@ -19,6 +19,8 @@ from cluster.past import Past
 from cluster.wire.frames import Done
 from cluster.wire.sequences import Key, Watermarks
 
+FORMAT = 1
+"""The format of `SavedPosition`."""
 RECORD_KEY = b"@"
 MARKS_KEPT = 100_000
 """Maximum number of publishers whose last delivered sequence number a subscription tracks."""

@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
+import signal
+import uuid
 
 import aiomqtt
 import pytest
+from msgspec.structs import replace
 
+from actors.storage.output_writer import join_output
 from cluster import connect
+from cluster.connection_point.past import replays
 from cluster.errors import FilterError, RefusedError
-from tests.edge_broker import edge_broker, write_users
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
+from tests.edge_broker import edge_broker, edge_config, write_users
+from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 from tests.unit.conversation import conversation
 
 STORED = {"path": "output", "all": True}
@@ -108,3 +116,43 @@ async def test_an_incomplete_past_is_refused_with_the_earliest_complete_time(tmp
         ):
             with pytest.raises(FilterError, match=reason):
                 await client.subscribe(filter, **{"since": "1m"} | keywords)
+
+
+@pytest.mark.slow
+@conversation
+async def test_with_a_store_and_object_storage(tmp_path, store_url, s3, monkeypatch):
+    output = {"path": f"s3://{s3.bucket}/{uuid.uuid4().hex}", "endpoint": s3.endpoint, "all": True}
+    sections = {"store": {"url": store_url}, "layers": {"exit_points": 2}, "durable": {"queue_messages": 20}}
+    cluster = Sockets(replace(edge_config(tmp_path, output=output, **sections), timing=PATIENT), tmp_path)
+    join_output(cluster.config).close()
+    try:
+        await cluster.start()
+        sensors = [await connect(cluster.doors[0], client_id=f"sensor-{at}") for at in range(4)]
+
+        async def publish(first):
+            for sensor in sensors:
+                await sensor.publish_many({"n": n} for n in range(first, first + 50))
+
+        await publish(0)
+        async with connect(cluster.doors[0], client_id="late", durable=True) as client:
+            subscription = await client.subscribe(since="1h")
+            for first, peer in ((50, Peer(EXIT_POINT, 1)), (100, Peer(CONNECTION_POINT, 0))):
+                await asyncio.gather(publish(first), cluster.die(peer))
+            received = [await anext(subscription) for _ in range(600)]
+            for sensor in sensors:
+                assert [one.attributes["n"] for one in received if one.publisher == sensor.client_id] == [*range(150)]
+
+            monkeypatch.setattr(replays, "ANSWER_MS", 1000)
+            os.kill(s3.pid, signal.SIGSTOP)
+            try:
+                await sensors[0].publish({"n": 150})
+                assert await numbers(subscription, 1) == [150]
+                with pytest.raises(RefusedError, match="the matched output cannot be read") as refusal:
+                    await sensors[0].subscribe(since="1h")
+            finally:
+                os.kill(s3.pid, signal.SIGCONT)
+            assert refusal.value.code == "unavailable"
+        for sensor in sensors:
+            await sensor.close()
+    finally:
+        await cluster.close()
