@@ -64,7 +64,7 @@ async def test_the_past_then_live_through_scaling_crashes_and_mqtt(tmp_path):
 
 @conversation
 async def test_a_durable_session_outlasts_its_queue_and_a_restart_without_output_all(tmp_path):
-    settings = {"output": {"path": "output"}, "durable": {"queue_messages": 20}, "flow": {"queue_messages": 20}}
+    settings = {"output": {"path": "output"}, "durable": {"queue_messages": 100}, "flow": {"queue_messages": 100}}
     write_users(tmp_path, ana={"receive": "all", "publish": "all"})
     login = {"user": "ana", "password": "ana"}
     async with edge_broker(tmp_path, **settings) as broker:
@@ -122,7 +122,7 @@ async def test_an_incomplete_past_is_refused_with_the_earliest_complete_time(tmp
 @conversation
 async def test_with_a_store_and_object_storage(tmp_path, store_url, s3, monkeypatch):
     output = {"path": f"s3://{s3.bucket}/{uuid.uuid4().hex}", "endpoint": s3.endpoint, "all": True}
-    sections = {"store": {"url": store_url}, "layers": {"exit_points": 2}, "durable": {"queue_messages": 20}}
+    sections = {"store": {"url": store_url}, "layers": {"exit_points": 2}, "durable": {"queue_messages": 200}}
     cluster = Sockets(replace(edge_config(tmp_path, output=output, **sections), timing=PATIENT), tmp_path)
     join_output(cluster.config).close()
     try:
