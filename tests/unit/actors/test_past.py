@@ -7,6 +7,8 @@ import json
 import os
 import re
 import signal
+import subprocess
+import sys
 import uuid
 
 import aiomqtt
@@ -50,6 +52,9 @@ async def test_the_past_then_live_through_scaling_crashes_and_mqtt(tmp_path):
 
         ended = await client.subscribe("n > 1197", since="1h", before="now")
         assert [(one.attributes["n"], one.initial) async for one in ended] == [(n, True) for n in range(1198, 1202)]
+        words = "-m", "actors.cli", "sub", "n < 2", "--since", "1h", "--before", "now", "--url", broker.url
+        printed = await asyncio.to_thread(subprocess.check_output, [sys.executable, *words])
+        assert [json.loads(line)["n"] for line in printed.splitlines()] == [0, 1]
         warm = await client.subscribe("n < 4", show="sum(n) as total", within="1h", warm="1h")
         await sensor.publish({"n": 1})
         report = await anext(warm)
