@@ -65,12 +65,15 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
         try:
             if config is not None and config.ray.address is not None:
                 with contextlib.suppress(_NotSent):
-                    return await asyncio.wait_for(_ask(run, request, REACH_S), ANSWER_S)
+                    async with asyncio.timeout(ANSWER_S):
+                        return await _ask(run, request, REACH_S)
                 try:
                     run = await asyncio.to_thread(_relocate, config, run)
                 except StoreError as error:
                     lookup_failure = f"; it may have moved, but the store cannot be asked: {error}"
-            return await asyncio.wait_for(_ask(run, request), ANSWER_S)
+            # Not `wait_for`: before Python 3.12, it swallows a cancellation that arrives together with the answer.
+            async with asyncio.timeout(ANSWER_S):
+                return await _ask(run, request)
         except (TimeoutError, OSError) as error:
             if run.pid and not is_process(run):
                 gone = f"process {run.pid}, which ran it, has exited; `kittiwake up` resumes from its data"

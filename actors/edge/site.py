@@ -123,7 +123,8 @@ class Site:
             await stack.enter_async_context(serving_uplink(config.directory, up, status))
             stack.callback(asyncio.create_task(self.rules.follow(compile_rules, up.set_privacy, report)).cancel)
             try:
-                await asyncio.wait_for(up.subscribed(), SUBSCRIBE_S)
+                async with asyncio.timeout(SUBSCRIBE_S):
+                    await up.subscribed()
             except TimeoutError:
                 raise KittiwakeError(f"the uplink cannot subscribe: {'; '.join(up.status().problems)}") from None
             for line in (f"forwarding to {upstream.url}; `kittiwake edge status` shows the uplink", *self._problems()):

@@ -226,6 +226,8 @@ class Authentication:
         for connection in list(self._table.connections.values()):
             if connection.permission.user not in changed or connection.is_authenticating:
                 continue
+            if connection.session is not None and connection.session.is_condition:
+                continue  # a condition's own client has no login
             permission = gate.permission(connection.permission.user, connection.guest, connection.client_name)
             listener, is_anonymous = _listener(connection), connection.is_anonymous
             if permission is not None and gate.still_admits(permission.user, listener, is_anonymous=is_anonymous):

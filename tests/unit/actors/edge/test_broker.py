@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
+
 import aiomqtt
 import pytest
 
@@ -78,3 +81,27 @@ async def test_the_internal_user_keeps_its_session_when_users_are_added(tmp_path
                 pass
         async with internal(broker, broker.internal_secret) as own:
             assert (await anext(await own.subscribe("exists n"))).attributes["n"] == 1
+
+
+@conversation
+async def test_a_cancelled_admin_request_ends_whenever_the_answer_arrives(tmp_path):
+    async with edge_broker(tmp_path) as broker:
+        for turns in itertools.count():
+            request = asyncio.create_task(broker.admin.status())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            if not request.cancel():
+                break
+            await asyncio.wait([request])
+            assert request.cancelled(), "a task that polls the coordinator would never stop"
+
+
+@conversation
+async def test_a_restart_with_users_does_not_disconnect_the_conditions(tmp_path, caplog):
+    write_users(tmp_path, ana={"receive": "all", "define": "all"})
+    for _ in range(2):
+        started = edge_broker(tmp_path, conditions={"high": "exists t then when t > 5 per all"})
+        async with started as broker, connect(broker.url, user="ana", password="ana") as client:
+            while [one.state for one in await client.conditions()] != ["running"]:
+                await asyncio.sleep(0.01)
+    assert "no longer allowed" not in caplog.text
