@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from cluster.config import Config
 from cluster.language.normal import Value
+from cluster.wire.results import PER_ATTRIBUTE
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -66,6 +67,8 @@ def attributes_in(table: pa.Table) -> Iterable[dict[str, Value]]:
             if entries := _entries(kind, batch[kind].values[first : bounds[-1]]):
                 for row, (begin, end) in zip(rows, pairwise(bounds), strict=True):
                     row.update(entries[begin - first : end - first])
+        for row in rows:
+            row.pop(PER_ATTRIBUTE, None)
         yield from rows
 
 

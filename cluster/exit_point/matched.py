@@ -17,6 +17,7 @@ from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
 from cluster.wire.content import CONTENT, take_content
+from cluster.wire.results import PER_SEPARATOR, SCOPE_ATTRIBUTE
 
 FEW = 64
 """The number of values up to which plain Python is as fast as numpy, given numpy's fixed overhead."""
@@ -26,9 +27,14 @@ _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).de
 
 
 def stored_attributes(publication: bytes) -> dict[str, bool | int | float | str | None]:
-    """Decode a publication's attributes, dropping the raw MQTT content, which would duplicate them."""
+    """Decode a publication's attributes, dropping the raw MQTT content, which would duplicate them.
+
+    A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key.
+    """
     attributes = _decode(publication)
-    if CONTENT in attributes:
+    if CONTENT in attributes and not (
+        SCOPE_ATTRIBUTE in attributes and str(attributes[CONTENT]).startswith(PER_SEPARATOR)
+    ):
         take_content(attributes)
     return attributes
 

@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from cluster.output.schema import INTEGER, SCHEMA
+from cluster.wire.results import PER_ATTRIBUTE
 
 Value = bool | int | float | str | None
 
@@ -204,4 +205,5 @@ def attributes_of(row: Mapping[str, Any]) -> dict[str, Value]:
         found[name] = int(value) if isinstance(value, Decimal) else value
     for name in row["nulls"] or ():
         found[name] = None
+    found.pop(PER_ATTRIBUTE, None)
     return found
