@@ -14,7 +14,7 @@ from cluster.coordinator.recovery import Recovery
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.messages import MATCHER, Peer
-from cluster.metrics.aggregates import of_cluster, of_slices
+from cluster.metrics.aggregates import of_cluster, of_slices, totals
 
 
 class StatusDocument:
@@ -50,6 +50,7 @@ class StatusDocument:
             row = self._row(peer, shared.records[peer])
             if peer in measures and shared.records[peer].join is not None:
                 row["measures"] = measures[peer]
+                row["totals"] = totals(peer.layer, pairs[peer][1])
             members.append(row)
         view, recovery, operation = shared.view, shared.recovery, self._operations.present
         document: dict[str, object] = {

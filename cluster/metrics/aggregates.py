@@ -71,6 +71,15 @@ def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
     return found
 
 
+def totals(layer: str, report: Report) -> dict[str, int]:
+    """Return the counters behind a process's rates and their time on its clock, for averages over longer periods."""
+    return {
+        "at_ms": report.at_ms,
+        "publications": sum(report.counters.get(key, 0) for key in PROCESSED_COUNTERS[layer]),
+        "notifications": report.counters.get("notifications", 0),
+    }
+
+
 def of_cluster(pairs: Mapping[Peer, Pair], partitions: Sequence[Sequence[int]] = ()) -> dict[str, Any]:
     """Return the cluster's publication counters, latencies in ms, and per-layer totals and maxima.
 

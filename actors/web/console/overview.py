@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from actors.commands.operations import changes, duration, grid_change, grid_words, phases
 from actors.commands.options import plural
 from actors.commands.top_view import OVERLOADED
+from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
 from cluster.admin import Document
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
 
@@ -47,12 +48,14 @@ class LoadSample(NamedTuple):
     """Maps each connection point's number to its restart number, or to None while it is starting."""
     grid: Document | None = None
     """The matchers' layout: how many partitions of the subscriptions, and how many copies of each."""
+    totals: Totals | None = None
 
 
-def sample_of(status: Document | None, at_s: float) -> LoadSample:
+def sample_of(status: Document | None, at_s: float, earlier: Sequence[LoadSample] = ()) -> LoadSample:
+    """Return a sample of a status document, whose rates are averaged since the last few `earlier` samples."""
     if status is None:
         return LoadSample(at_s, None, None, Counter(), {}, Counter(), {})
-    layers = status["measures"]["layers"]
+    layers, rates = status["measures"]["layers"], _rates(status, at_s, earlier)
     losses = {
         (name, member["slot"], member["incarnation"]): count
         for member in status["members"]
@@ -62,19 +65,30 @@ def sample_of(status: Document | None, at_s: float) -> LoadSample:
     }
     return LoadSample(
         at_s,
-        layers[CONNECTION_POINT]["publications_per_s"],
-        layers[CONNECTION_POINT]["notifications_per_s"],
+        rates.publications,
+        rates.notifications,
         Counter(member["layer"] for member in status["members"]),
         {layer: measures["useful_share_max"] for layer, measures in layers.items()},
         Counter(losses),
         {one["slot"]: one.get("incarnation") for one in status["members"] if one["layer"] == CONNECTION_POINT},
         status.get("matcher_grid"),
+        totals_of(status),
     )
+
+
+def _rates(status: Document, now_s: float, samples: Sequence[LoadSample]) -> Rates:
+    window: list[Totals] = []
+    for sample in reversed(samples):
+        window.insert(0, sample.totals or {})
+        if sample.at_s <= now_s - WINDOW_S:
+            break
+    return rates_of(status, window)
 
 
 def cluster_screen(status: Document, clients: Document | None, samples: Sequence[LoadSample], now_s: float) -> Document:
     """Return the data for the console's Cluster screen. `clients` is from `Admin.clients`, or None if that failed."""
-    now, measures = sample_of(status, now_s), status["measures"]
+    now, measures = sample_of(status, now_s, samples), status["measures"]
+    rates = _rates(status, now_s, samples)
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
     findings = [*_slice_findings(status), *_restart_findings(earlier, now), *_client_findings(clients, recent)]
@@ -86,7 +100,7 @@ def cluster_screen(status: Document, clients: Document | None, samples: Sequence
         "clients": status["sessions"],
         "durable_sessions": status["durable_sessions"],
         "books": measures["books"],
-        "layers": [_layer(layer, status) for layer in DATA_LAYERS],
+        "layers": [_layer(layer, status, rates) for layer in DATA_LAYERS],
         "losses": [{"what": LOSSES[name], "total": count, "recent": recent[name]} for name, count in total.items()],
         "operation": None if status["operation"] is None else _operation(status["operation"]),
     }
@@ -169,7 +183,7 @@ def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator
         yield {"level": "warn", "text": f"{LOSSES[name]}: {count:,} in the last minute.", **see}
 
 
-def _layer(layer: str, status: Document) -> Document:
+def _layer(layer: str, status: Document, rates: Rates) -> Document:
     """Return the console's summary of one layer and its processes.
 
     At most SLICES_SHOWN processes are included. Those that are not serving are preferred, then the busiest.
@@ -182,6 +196,7 @@ def _layer(layer: str, status: Document) -> Document:
             "subscriptions": member.get("counters", {}).get("subscriptions"),
             "clients": member.get("counters", {}).get("sessions"),
             **member.get("measures", {}),
+            "publications_per_s": rates.slices.get((layer, member["slot"])),
         }
         for member in status["members"]
         if member["layer"] == layer

@@ -58,7 +58,7 @@ class ClusterWatch:
             with contextlib.suppress(KittiwakeError):
                 status = await self.status()
             if status is not None or self._samples:
-                self._samples.append(sample_of(status, time.time()))
+                self._samples.append(sample_of(status, time.time(), self._samples))
             await asyncio.sleep(SAMPLE_S)
 
     async def status(self) -> Document:
@@ -78,7 +78,7 @@ class ClusterWatch:
         except KittiwakeError as error:
             if "has no autoscaler" not in str(error):
                 raise
-        return size_screen([*self._samples, sample_of(status, time.time())], explained, operations)
+        return size_screen([*self._samples, sample_of(status, time.time(), self._samples)], explained, operations)
 
     async def clients(self, prefix: str, order: str) -> Document:
         busiest = await self._answers.get("busiest", lambda: self._admin().busiest(10), FRESH_S)

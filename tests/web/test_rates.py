@@ -1,0 +1,57 @@
+"""The console's rates agree although the processes report at different moments."""
+
+import asyncio
+import copy
+
+import pytest
+
+from actors.web.console.overview import cluster_screen, sample_of
+from tests.edge_broker import edge_broker
+
+BATCH = 149
+
+
+@pytest.fixture
+def status(tmp_path, runner):
+    async def measured():
+        async with edge_broker(tmp_path, metrics={"interval_ms": 100}) as broker:
+            while True:
+                status = await broker.admin.status()
+                if all("totals" in one for one in status["members"]):
+                    return status
+                await asyncio.sleep(0.02)
+
+    return runner.run(measured())
+
+
+def at(status, second, stopped=""):
+    """Return the status for one batch per second. Reports take 1.02 s, so now and then one contains two batches."""
+    status = copy.deepcopy(status)
+    for place, member in enumerate(status["members"]):
+        now_ms = (1000 * second - 200 * place) // 1020 * 1020 + 200 * place
+        before, now = (0 if member["layer"] == stopped else BATCH * (ms // 1000) for ms in (now_ms - 1020, now_ms))
+        member["totals"] |= {"at_ms": now_ms, "publications": now}
+        member["measures"]["publications_per_s"] = (now - before) / 1.02
+    return status
+
+
+def shown(screen):
+    return [one["publications_per_s"] for layer in screen["layers"] for one in layer["slices"]]
+
+
+def test_a_publisher_that_sends_in_batches_has_one_steady_rate_in_all_layers(status):
+    samples, reported = [sample_of(at(status, 10), 10)], []
+    for second in range(20, 130):
+        now = at(status, second)
+        reported.append(now["members"][0]["measures"]["publications_per_s"])
+        screen = cluster_screen(now, None, samples, second)
+        assert shown(screen) == 4 * [screen["publications_per_s"]]
+        assert screen["publications_per_s"] == pytest.approx(BATCH, rel=0.11)
+        if second % 5 == 0:
+            samples.append(sample_of(now, second, samples))
+    assert max(reported) > 1.9 * BATCH
+
+
+def test_a_layer_that_has_stopped_keeps_its_own_rate(status):
+    screen = cluster_screen(at(status, 20, "exit_point"), None, [sample_of(at(status, 10, "exit_point"), 10)], 20)
+    assert shown(screen) == [*3 * [screen["publications_per_s"]], 0]
