@@ -12,6 +12,7 @@ from actors.commands.failures import Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
 from cluster.config import Config, load_config
+from cluster.errors import ConfigError
 
 
 @click.command(short_help="Serve the live map and the console.")
@@ -52,6 +53,8 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
     else:
         path = given_config(config_path)
         config = Config() if path is None else load_config(path)
+        if config.web.login == "required":
+            raise ConfigError("web.login: required needs the cluster's users, so it does not work with --url")
         site = Site(config, partial(remote_client, config, url), local=False, files=PageFiles(reread=dev))
         site.connect()  # fail early on an invalid URL or a missing file
     check_files(config)

@@ -3,10 +3,13 @@
     server, site     the HTTP server, and the state that its routes share
     guard            Host and Origin checks, and security headers
     files            serves the static files in page/ from memory
-    city, about      the routes and settings of the live map
+    visitors         the map's login, and one view for each user
+    sessions         the browser sessions of the map and the console
+    city, about      one user's view of the live map, and the map's settings
     portal/          the live map's state, without I/O
     sockets, feed    connect portal/ to the browsers and to the cluster
     alarms           lists the times when stations crossed a limit
+    conditions       lists the alarms of the cluster's conditions
     coverage         lists the announced sources, and the gaps between them
     history/         each station's past readings, for charts
     console/         the operators' console

@@ -15,6 +15,9 @@ def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[s
     """
     key = (read_key(config) if keep_key else None) or new_key(config)
     lines = [f"the map: {url}  the console: {url}cluster#{key}"]
-    if has_users(config) and not has_secret(config):
+    if config.web.login == "required":
+        if not has_users(config):
+            lines.append("the map needs a login (web.login), but the cluster has no users: kittiwake user add NAME")
+    elif has_users(config) and not has_secret(config):
         lines.append(f"the map needs a login of its own: {login_hint(config)}")
     return lines

@@ -1,51 +1,67 @@
-"""The HTTP routes of the live map."""
+"""The live map's data routes and state for one user. `visitors.py` chooses the view that answers a request."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections import Counter
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from actors.web.about import About
 from actors.web.alarms import Alarms
+from actors.web.conditions import ConditionAlarms
 from actors.web.coverage import Coverage
-from actors.web.feed import Recent
 from actors.web.files import StaticBody
+from actors.web.history import ChartRoutes, history_of
 from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
-
-LIVE_MAP = web.AppKey("live_map", asyncio.Task[None])
-"""The task that updates the live map. It ends only because of a bug, and the process must then exit."""
+from actors.web.users import Visitor
 
 
-def install(app: web.Application, site: Site, recent: Recent) -> None:
-    """Add the routes `/`, `/about`, `/outline`, `/live`, `/alarms` and `/coverage`. Raises ConfigError."""
-    about = About(site.config.web)
-    portal = Portal(site.config.web, about.quantities, about.hours_needed)
-    sockets = VisitorSockets(site, portal, recent)
+class MapView:
+    """Everything that the map shows to one user, while `run` is running.
 
-    async def index(request: web.Request) -> web.Response:
-        return site.files.page(request, "index.html")
+    Args:
+        site: Its `connect` logs in as that user.
+        first: The view with which this one shares the server's limits and constant responses.
+    """
 
-    async def running(app: web.Application) -> AsyncIterator[None]:
-        task = app[LIVE_MAP] = asyncio.create_task(sockets.run())
-        yield
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
+    def __init__(self, site: Site, about: About, visitor: Visitor, first: MapView | None = None) -> None:
+        settings = site.config.web
+        self._viewers: Counter[str] = Counter() if first is None else first._viewers
+        self._waiting: Counter[str] = Counter() if first is None else first._waiting
+        self._constant: dict[str, Handler] = _constant_routes(about) if first is None else first._constant
+        portal = Portal(settings, about.quantities, about.hours_needed, self._viewers)
+        self._history = history_of(site, visitor)
+        self._sockets = VisitorSockets(site, visitor, portal, self._history.recent)
+        self._conditions = ConditionAlarms(site, visitor, about.quantities)
+        charts = ChartRoutes(self._history, self._waiting)
+        self.routes: dict[str, Handler] = {
+            **self._constant,
+            "/live": self._sockets.serve,
+            "/alarms": Alarms(portal).serve,
+            "/conditions": self._conditions.serve,
+            "/coverage": Coverage(portal, settings.readings, self._sockets.feed.sources).serve,
+            "/history": charts.as_json,
+            "/history.csv": charts.as_csv,
+        }
+        """The handlers of GET requests, by path."""
 
-    app.cleanup_ctx.append(running)
-    app.router.add_get("/", index)
-    app.router.add_get("/about", _constant_json(about.document()))
-    app.router.add_get("/live", sockets.serve)
-    app.router.add_get("/alarms", Alarms(portal).serve)
-    app.router.add_get("/coverage", Coverage(portal, site.config.web.readings, sockets.feed.sources).serve)
-    if about.outline is not None:
-        app.router.add_get("/outline", _constant_json(about.outline))
+    async def run(self) -> None:
+        """Keep the view up to date until cancelled."""
+        with contextlib.closing(self._history):
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._history.follow())
+                tasks.create_task(self._sockets.run())
+                tasks.create_task(self._conditions.run())
+
+
+def _constant_routes(about: About) -> dict[str, Handler]:
+    documents = {"/about": about.document(), "/outline": about.outline}
+    return {path: _constant_json(content) for path, content in documents.items() if content is not None}
 
 
 def _constant_json(content: bytes) -> Handler:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Literal
 
 import msgspec
@@ -18,7 +18,7 @@ from actors.web.portal.picture import Picture
 from actors.web.portal.series import HOUR_S, KEPT_HOURS, Measurement
 from actors.web.portal.viewers import Portal
 from actors.web.site import Site
-from actors.web.users import KnownUsers
+from actors.web.users import Visitor
 from cluster.client import Client, Notification, Sources
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, KittiwakeError, RefusedError
 from cluster.interest.cards import SourceCard
@@ -30,8 +30,6 @@ log = logging.getLogger("kittiwake.web")
 RETRY_S = 1.0
 REFUSED_RETRY_S = 10.0
 """Retry delay after a refused login or subscription. Ten failed logins in a minute would lock the user out."""
-USERS_LAG_S = 5.0
-"""Time allowed for a change of the users file to take effect in the cluster."""
 HISTORY_LAG_S = 10.0
 """Approximate delay until a published reading appears in the stored history."""
 HISTORY_PATIENCE_S = 1.0
@@ -45,7 +43,10 @@ Recent = Callable[[str, int], Awaitable[list[Reading]]]
 class Feed:
     """Keeps the live map's stations up to date while `run` is running, and calls `changed` after each update."""
 
-    def __init__(self, site: Site, portal: Portal, recent: Recent, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, site: Site, visitor: Visitor, portal: Portal, recent: Recent, changed: Callable[[], None]
+    ) -> None:
+        self._visitor = visitor
         self._site = site
         self._portal = portal
         self._recent = recent
@@ -86,11 +87,11 @@ class Feed:
     async def run(self) -> None:
         """Feed readings to the live map until cancelled.
 
-        Whenever the permissions of `web.user` change, the map's readings are discarded and loaded again.
+        Whenever the permissions of the visitor's user change, the map's readings are discarded and loaded again.
         """
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
-            changes = self._permission_changes()
+            changes = self._visitor.changes()
             await anext(changes)
             while True:
                 following = self._tasks.create_task(self._follow())
@@ -100,26 +101,6 @@ class Feed:
                     task.cancel()
                 await asyncio.wait(outdated)
                 self._portal.clear_readings()
-
-    async def _permission_changes(self) -> AsyncIterator[None]:
-        """Yield once at the start, and again whenever the web user's receive permission changes.
-
-        Each change yields twice, because the cluster may apply the users file later than this process does.
-        """
-        users = KnownUsers(self._site.config)
-
-        async def receives() -> object:
-            permission = (await users.gate()).permission(self._site.config.web.user)
-            return None if permission is None else [permission.receives]
-
-        known = await receives()
-        yield
-        while True:
-            await asyncio.sleep(RETRY_S)
-            if self._site.local and known != (known := await receives()):
-                yield
-                await asyncio.sleep(USERS_LAG_S)
-                yield
 
     async def _follow(self) -> None:
         for quantity in self._portal.city:
@@ -141,6 +122,7 @@ class Feed:
 
         After a failure, sleeps for the retry delay and returns.
         """
+        delay_s = 0.0
         try:
             try:
                 async with self._site.connect() as self._client:
@@ -155,7 +137,8 @@ class Feed:
             if self._state == "refused":
                 self._warn(f"the map gets no readings: {error}")
             self._changed()
-            await asyncio.sleep(REFUSED_RETRY_S if ended else RETRY_S)
+            delay_s = REFUSED_RETRY_S if ended else RETRY_S
+        await asyncio.sleep(delay_s)  # within `except*`, a cancellation would become an exception group
 
     async def _subscribe_all(self, client: Client) -> None:
         async with asyncio.TaskGroup() as tasks:

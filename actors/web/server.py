@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 
 from actors.listener.open_files import allow_open_files
-from actors.web import city, guard, history
+from actors.web import guard, visitors
 from actors.web.api import routes as api
 from actors.web.console import routes as console
 from actors.web.runner import serve_app, tls_context
@@ -23,11 +23,10 @@ def make_app(site: Site) -> web.Application:
     """Return the application with all its routes. Background tasks are registered in `app.cleanup_ctx`."""
     app = web.Application(client_max_size=BODY_BYTES)
     guard.install(app, site.config.web)
-    history.install(app, site)
     console.install(app, site)
     if site.config.web.api and site.local:
         api.install(app, site)
-    city.install(app, site, app[history.HISTORY].recent)
+    visitors.install(app, site)
     app.router.add_get("/{digest:[0-9a-f]{12}}/{name:.+}", site.files.asset)
     return app
 
@@ -46,4 +45,4 @@ async def serve_for_ever(site: Site, listener: socket.socket) -> None:
     logging.basicConfig(format="kittiwake web: %(message)s")
     allow_open_files()  # the usual limit of 1,024 is below web.viewers
     async with serving(site, listener) as app:
-        await app[city.LIVE_MAP]
+        await app[visitors.LIVE_MAP]

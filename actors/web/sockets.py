@@ -13,6 +13,7 @@ from actors.web.feed import Feed, Recent
 from actors.web.guard import visitor_address
 from actors.web.portal.viewers import Portal, Viewer
 from actors.web.site import Site
+from actors.web.users import Visitor
 from cluster.errors import RefusedError
 
 MESSAGE_BYTES = 4096
@@ -33,11 +34,11 @@ CLOSE_REASON_BYTES = 123
 class VisitorSockets:
     """Serves the live map's WebSocket clients while `run` is running."""
 
-    def __init__(self, site: Site, portal: Portal, recent: Recent) -> None:
+    def __init__(self, site: Site, visitor: Visitor, portal: Portal, recent: Recent) -> None:
         self._site = site
         self._portal = portal
         self._changed = asyncio.Event()
-        self.feed = Feed(site, portal, recent, self._changed.set)
+        self.feed = Feed(site, visitor, portal, recent, self._changed.set)
         self._due: dict[Viewer, asyncio.Event] = {}
 
     async def run(self) -> None:

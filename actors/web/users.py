@@ -6,6 +6,8 @@ import asyncio
 import logging
 import secrets
 import time
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
 
 from actors.runtime.authenticating import ask_directory
 from actors.storage.database import StoreError
@@ -16,6 +18,8 @@ from cluster.errors import KittiwakeError
 from cluster.messages import Users
 from cluster.users.document import UsersDocument, encode
 from cluster.users.gate import DirectoryCheck, Gate, LoggedIn, LoginRefused, LoginRequest, PasswordCheck
+from cluster.users.permission import Permission
+from cluster.wire.mqtt_state import GuestLogin
 
 AGAIN_S = 60.0
 """Interval for rereading the users file even if it looks unchanged, since `chmod` does not change its timestamp."""
@@ -23,6 +27,11 @@ PENDING_MAX = 16
 """Maximum slow or failing logins in progress; further ones are refused at once. One address may use a quarter."""
 REFUSAL_S = 1.0
 """Minimum duration of a refused login, so that timing does not reveal which user names exist."""
+MAP_CLIENT = "map"
+"""The value of `{client}` with which the permissions of the map's visitors are evaluated."""
+POLL_S = 1.0
+USERS_LAG_S = 5.0
+"""Time allowed for a change of the users file to take effect in the cluster."""
 
 log = logging.getLogger("kittiwake")
 
@@ -34,6 +43,8 @@ class KnownUsers:
     """
 
     def __init__(self, config: Config) -> None:
+        self.names: list[str] = []
+        """The users that are listed in the file, as of the last call of `gate`."""
         self._reader = users_reader(config, cached_document)
         self._expected = config.users is not None or any(port.needs_users for port in config.ports.values())
         self._gate = Gate(secrets.token_bytes(32))
@@ -97,3 +108,37 @@ class KnownUsers:
 
     def _install(self, document: UsersDocument) -> None:
         self._gate.install(Users(self._gate.version + 1, encode(document)))
+        self.names = list(document.users)
+
+
+@dataclass(frozen=True, slots=True)
+class Visitor:
+    """The user on whose behalf the map shows data: a logged-in user, or `web.user` for everybody else."""
+
+    users: KnownUsers
+    user: str
+    guest: GuestLogin | None = None
+    is_logged_in: bool = False
+
+    async def permission(self, age_s: float = 0.0) -> Permission | None:
+        """Return the user's current permission, or None if it is missing or disabled. See `KnownUsers.gate`."""
+        return (await self.users.gate(age_s)).permission(self.user, self.guest, MAP_CLIENT)
+
+    async def changes(self) -> AsyncIterator[None]:
+        """Yield once at the start, and again whenever the user's permission to receive or to read the past changes.
+
+        Each change yields twice, because the cluster may apply the users file later than this process does.
+        """
+
+        async def terms() -> object:
+            permission = await self.permission(POLL_S / 2)
+            return None if permission is None else (permission.receives, permission.past)
+
+        known = await terms()
+        yield
+        while True:
+            await asyncio.sleep(POLL_S)
+            if known != (known := await terms()):
+                yield
+                await asyncio.sleep(USERS_LAG_S)
+                yield

@@ -39,7 +39,10 @@ class WebSettings(Settings, frozen=True):
     names: Host names under which the page is served, besides `localhost` and IP addresses.
     proxies: Addresses or networks of proxies whose `X-Forwarded-For` header is trusted.
     embed: Sites that may embed the map in a frame, such as `https://city.example`.
-    user: The user that the web server logs in as, if the cluster has users. Visitors see what this user may receive.
+    login: Whether visitors of the map log in as users of the cluster, and then see what their role may receive.
+    `required` shows nothing without a login, and needs no `user`.
+    user: The user that the web server logs in as, if the cluster has users. Visitors without a login see what this user
+    may receive.
     password_file: A file with that user's secret. null uses `web.secret` in the data directory, or in the store.
     ca: A file with the CA certificates used to verify the cluster's certificate. null trusts the certificate in
     `client_port.tls`.
@@ -51,6 +54,7 @@ class WebSettings(Settings, frozen=True):
     stations, if any.
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
     credit: An attribution line below the map, for the sources of data and tiles.
+    conditions: The conditions whose alarms the map lists. null lists all that the visitor may receive.
     history: For how many days charts keep individual readings. Hourly means do not expire.
     grafana: A Grafana URL that the console links to.
     viewers: Maximum open pages. Further ones are refused.
@@ -80,6 +84,8 @@ class WebSettings(Settings, frozen=True):
     viewers: Positive = 2000
     viewers_per_address: Positive = 200
     api: bool = False
+    login: Literal["none", "optional", "required"] = "optional"
+    conditions: Annotated[list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(max_length=500)] | None = None
 
 
 SHIPPED_OUTLINES = ("madrid", "laro")

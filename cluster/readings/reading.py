@@ -74,7 +74,7 @@ def readings_of(
     else:
         passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others)
         quantities = [name for name in attributes if name not in passed_over]
-    station = _name(attributes.get(columns.station))
+    station = station_name(attributes.get(columns.station))
     time_s = _time_s(attributes.get(columns.time), published_s, accepted_s, columns.ahead_s)
     latitude, longitude = _number(attributes.get(columns.latitude)), _number(attributes.get(columns.longitude))
     return [
@@ -97,7 +97,7 @@ def _number(value: Value) -> float | None:
     return float(value) if type(value) is float or type(value) is int else None
 
 
-def _name(value: Value) -> str | None:
+def station_name(value: Value) -> str | None:
     """Convert a station attribute to a name. Both 28 and 28.0 become "28"."""
     if value is None or isinstance(value, bool):
         return None

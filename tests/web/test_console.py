@@ -8,7 +8,7 @@ import msgspec
 import yaml
 
 from actors.storage.users_file import write_users
-from actors.web.console import access, publications, trying
+from actors.web.console import publications, trying
 from actors.web.console.key import new_key
 from actors.web.console.overview import cluster_screen, sample_of, size_screen
 from actors.web.console.watch import SharedAnswers
@@ -95,7 +95,7 @@ async def test_a_login_needs_the_role_operator_and_ends_with_it(tmp_path, monkey
         token = await log_in(password="a chosen one")
         await console.ask("logout", token=token)
         await console.ask("status", 401, token)
-        monkeypatch.setattr(access, "LOGIN_S", 0)
+        monkeypatch.setattr("actors.web.sessions.LOGIN_S", 0)
         await console.ask("status", 401, await log_in(password="a chosen one"))
         monkeypatch.setattr("actors.web.users.PENDING_MAX", 0)
         assert "too many logins" in await log_in(password="a new guess", status=401)

@@ -170,6 +170,7 @@ async def test_the_forwarded_address_counts_only_behind_a_named_proxy(tmp_path, 
 
 async def test_visitors_see_what_the_pages_user_may_receive_also_after_a_change(tmp_path, monkeypatch):
     monkeypatch.setattr(feed, "RETRY_S", 0.05)
+    monkeypatch.setattr("actors.web.users.POLL_S", 0.05)
     config = config_from({"data_directory": str(tmp_path)})
 
     def allow(district):

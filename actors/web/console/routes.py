@@ -24,10 +24,11 @@ from msgspec import Meta
 from actors.commands.admin_client import open_admin
 from actors.startup.run_files import running
 from actors.web.console import trying, why
-from actors.web.console.access import Access, AccessDenied, OperatorLogin
+from actors.web.console.access import Access
 from actors.web.console.publications import SeenPublication, read_row
 from actors.web.console.watch import ClusterWatch, SharedAnswers
 from actors.web.guard import visitor_address
+from actors.web.sessions import AccessDenied, Session
 from actors.web.site import Site
 from cluster.admin import Admin, Document
 from cluster.errors import FilterError, KittiwakeError, RejectedError
@@ -127,7 +128,7 @@ class _Console:
         except (KittiwakeError, OSError) as error:
             return _json({"error": str(error)}, 503)
 
-    async def _document(self, name: str, request: web.Request, login: OperatorLogin | None) -> Document:
+    async def _document(self, name: str, request: web.Request, login: Session | None) -> Document:
         match name:
             case "about":
                 return await self._about(login)
@@ -155,7 +156,7 @@ class _Console:
                 return await self._why(await _body(request, _Why))
         raise web.HTTPNotFound(text=f"the console has no request {name[:100]!r}")
 
-    async def _about(self, login: OperatorLogin | None) -> Document:
+    async def _about(self, login: Session | None) -> Document:
         """Return the static settings that the console page needs.
 
         `option` is the --config option that selects this cluster on the command line.
@@ -189,7 +190,7 @@ class _Console:
             )
         return document
 
-    async def _listen(self, request: web.Request, login: OperatorLogin | None) -> web.StreamResponse:
+    async def _listen(self, request: web.Request, login: Session | None) -> web.StreamResponse:
         """Stream a filter's live matches as JSON lines, subscribing as the logged-in user."""
         parsed, rule = trying.read_text((await _body(request, _Try)).text, self._config)
         client_id = f"console-{secrets.token_hex(3)}"

@@ -10,6 +10,6 @@ See docs/reference/web.md.
 """
 
 from actors.web.history.follower import History
-from actors.web.history.routes import HISTORY, install
+from actors.web.history.routes import ChartRoutes, history_of
 
-__all__ = ["HISTORY", "History", "install"]
+__all__ = ["ChartRoutes", "History", "history_of"]

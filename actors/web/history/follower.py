@@ -1,7 +1,7 @@
 """Fills the SQLite index of past readings from the log of matched publications, and answers queries from it.
 
-The output files have no permissions, so only readings that the web user may receive are indexed. Each permission has
-its own index file. A narrower permission therefore never shows data indexed under a wider one, and reverting a change
+The output files have no permissions, so only readings that the visitor may receive are indexed. Each permission has its
+own index file. A narrower permission therefore never shows data indexed under a wider one, and reverting a change
 restores hours that the output has since deleted.
 """
 
@@ -10,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import math
 import sqlite3
+import time
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +26,7 @@ import msgspec
 from actors.web.history.index import HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
-from actors.web.users import KnownUsers
+from actors.web.users import KnownUsers, Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.readings.reading import Reading, ReadingColumns, readings_of
@@ -55,17 +58,21 @@ EARLIEST_S: Final = -5_364_662_400
 
 _COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
 _DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
+"""A lock for each index file, because users with the same permission share a file."""
 
 
 class History:
-    def __init__(self, config: Config, quantities: Collection[str]) -> None:
+    """The past readings that a visitor may see. The default visitor is `web.user`."""
+
+    def __init__(self, config: Config, quantities: Collection[str], visitor: Visitor | None = None) -> None:
         self.quantities = frozenset(quantities)
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
         """Whether the index of past readings is still catching up with the cluster's output log."""
-        self._config = config
+        self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
-        self._users = KnownUsers(config)
+        self._visitor = visitor or Visitor(KnownUsers(config), config.web.user)
         self._prepared: Path | None = None
         self._reader = ThreadPoolExecutor(1, "history")
         self._warning = ""
@@ -89,45 +96,64 @@ class History:
             self._warn(f"cannot be read: {error}")
             return []
 
+    async def exists(self) -> bool:
+        """Return whether an index for the visitor's permission has been started."""
+        permission = await self._permission()
+        return permission is not None and self._path(permission).exists()
+
+    async def past_s(self) -> float:
+        """Return the maximum age of the readings that the visitor may see. A role's `past` limits logged-in users."""
+        if not self._visitor.is_logged_in:
+            return math.inf
+        permission = await self._visitor.permission()
+        return 0 if permission is None else math.inf if permission.past == "all" else permission.past_us / 1e6
+
     async def _read(self, query: Callable[[HistoryIndex], T]) -> T | None:
         permission = await self._permission()
         if permission is None or not (path := self._path(permission)).exists():
             return None
-        return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query)
+        past_s = await self.past_s()
+        after_ms = None if past_s == math.inf else round((time.time() - past_s) * 1000)
+        return await asyncio.get_running_loop().run_in_executor(self._reader, _run, path, query, after_ms)
 
     async def _permission(self) -> Permission | None:
-        """Return the permissions of `web.user`, which determine the readings that visitors may see.
+        """Return the permission that determines which readings the visitor may see.
 
-        Returns None if the cluster has no output log, or if that user is missing or disabled.
+        Returns None if the cluster has no output log, or if the user is missing, disabled or may read no past.
         """
-        if self._config.output.path is None:
+        if self.config.output.path is None or await self.past_s() == 0:
             return None
-        return (await self._users.gate()).permission(self._config.web.user)
+        return await self._visitor.permission()
 
     def _path(self, permission: Permission) -> Path:
         names = self._columns
         terms = [permission.receives, names.station, names.quantity, names.time, names.latitude, names.longitude]
-        return self._config.directory / FOLDER / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
+        return self.config.directory / FOLDER / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
 
     # Filling -----------------------------------------------------------------------------------------------------
 
     async def follow(self) -> None:
-        """Keep the index up to date until cancelled. Failures are logged once and retried."""
+        """Keep the index up to date until cancelled."""
         while True:
-            try:
-                await self.catch_up()
-            except (KittiwakeError, OSError, sqlite3.Error) as error:
-                self._warn(f"is not up to date: {error}")
+            await self.update()
             await asyncio.sleep(POLL_S)
+
+    async def update(self) -> None:
+        """Like `catch_up`, but log a failure once instead of raising it."""
+        try:
+            await self.catch_up()
+        except (KittiwakeError, OSError, sqlite3.Error) as error:
+            self._warn(f"is not up to date: {error}")
 
     async def catch_up(self) -> None:
         """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""
         while (permission := await self._permission()) is not None:
-            output = await asyncio.to_thread(open_output, self._config)
             path = self._path(permission)
             try:
-                if output is None or not await self._step(output, path, permission):
-                    break
+                async with _writing.setdefault(path, asyncio.Lock()):
+                    output = await asyncio.to_thread(open_output, self.config)
+                    if output is None or not await self._step(output, path, permission):
+                        break
             except sqlite3.DatabaseError as error:
                 if error.sqlite_errorcode & 0xFF not in _DAMAGED:
                     raise
@@ -164,7 +190,7 @@ class History:
 
         def save() -> int:
             with transaction(path, writes=True) as index:
-                left_out = index.add(found, self._config.web.history.raw_days)
+                left_out = index.add(found, self.config.web.history.raw_days)
                 index.advance(slot, position)
             return left_out
 
@@ -203,8 +229,8 @@ class History:
             log.warning("the web page's history %s", text)
 
 
-def _run(path: Path, query: Callable[[HistoryIndex], T]) -> T:
-    with transaction(path) as index:
+def _run(path: Path, query: Callable[[HistoryIndex], T], after_ms: int | None = None) -> T:
+    with transaction(path, after_ms=after_ms) as index:
         return query(index)
 
 

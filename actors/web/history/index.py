@@ -95,13 +95,26 @@ def prepare(path: Path, quantities: Collection[str]) -> None:
 
 
 @contextlib.contextmanager
-def transaction(path: Path, *, writes: bool = False) -> Iterator[HistoryIndex]:
-    """Open a prepared index file for one transaction. Raises sqlite3.Error."""
+def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None) -> Iterator[HistoryIndex]:
+    """Open a prepared index file for one transaction. With `after_ms`, it has no earlier data. Raises sqlite3.Error."""
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
         database.execute("pragma synchronous = normal")
         database.execute("begin immediate" if writes else "begin")
         _check_format(database, path)
+        if after_ms is not None:
+            _hide_before(database, after_ms)
         yield HistoryIndex(database)
+
+
+def _hide_before(database: sqlite3.Connection, after_ms: int) -> None:
+    """Restrict all queries of a connection to later data, by temporary views that shadow the tables."""
+    edge_ms = hour_end(after_ms)
+    database.execute(f"create temp view reading as select * from main.reading where time > {after_ms:d}")
+    database.execute(
+        f"create temp view hour as select * from main.hour where time > {edge_ms:d} union all "
+        f"select series, {edge_ms:d}, count(*), min(value), total(value), max(value) from main.reading "
+        f"where time > {after_ms:d} and time <= {edge_ms:d} group by series"
+    )
 
 
 def _check_format(database: sqlite3.Connection, path: Path) -> None:

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import sqlite3
 from collections import Counter
-from collections.abc import AsyncIterator
 from typing import Annotated
 
 import msgspec
@@ -18,10 +15,9 @@ from actors.web.history.follower import EARLIEST_S, STATION_CHARACTERS, History
 from actors.web.history.sheet import attachment, csv_of
 from actors.web.history.thinning import DAYS_MAX, Chart
 from actors.web.site import Site
-from cluster.config import Config
+from actors.web.users import Visitor
 from cluster.readings.limits import load_limits
 
-HISTORY = web.AppKey("history", History)
 WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
 """Maximum requests waiting for the index, in total and per address. Further requests get status 503."""
 
@@ -35,33 +31,22 @@ class ChartRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     until: Annotated[float, Meta(ge=EARLIEST_S, le=1e11)] | None = None
 
 
-def install(app: web.Application, site: Site) -> None:
-    """Add the history routes, and keep the index filled while the application runs. Sets `app[HISTORY]`."""
+def history_of(site: Site, visitor: Visitor) -> History:
+    """Return the history of the readings that a visitor may see."""
     config = site.config
     if not site.local:  # without the users file, we cannot know what visitors may see
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
     quantities = config.web.quantities or [limit.quantity for limit in load_limits(config.web.limits).limits]
-    history = app[HISTORY] = History(config, quantities)
-
-    async def following(_: web.Application) -> AsyncIterator[None]:
-        task = asyncio.create_task(history.follow())
-        yield
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
-        history.close()
-
-    routes = _ChartRoutes(history, config)
-    app.cleanup_ctx.append(following)
-    app.router.add_get("/history", routes.as_json)
-    app.router.add_get("/history.csv", routes.as_csv)
+    return History(config, quantities, visitor)
 
 
-class _ChartRoutes:
-    def __init__(self, history: History, config: Config) -> None:
+class ChartRoutes:
+    """The handlers of the history routes. `waiting` counts the server's requests in progress by address."""
+
+    def __init__(self, history: History, waiting: Counter[str]) -> None:
         self._history = history
-        self._config = config
-        self._waiting: Counter[str] = Counter()
+        self._config = history.config
+        self._waiting = waiting
 
     async def as_json(self, request: web.Request) -> web.Response:
         _, (step_s, points) = await self._chart(request)
@@ -93,6 +78,8 @@ class _ChartRoutes:
         if asked.quantity not in self._history.quantities:
             offered = ", ".join(sorted(self._history.quantities))
             raise _refusal(web.HTTPNotFound, f"quantity is {asked.quantity[:100]!r}; expected one of {offered}")
+        if await self._history.past_s() == 0:
+            raise _refusal(web.HTTPForbidden, "this user reads no stored publications (the key 'past' of its role)")
         address = visitor_address(request, self._config.web)
         if self._waiting[address] >= WAITING_PER_ADDRESS or self._waiting.total() >= WAITING_MAX:
             raise _refusal(web.HTTPServiceUnavailable, "too many requests wait for the history; try again in a second")

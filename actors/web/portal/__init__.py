@@ -6,6 +6,7 @@
     city_clock  the map's current time, robust against sensors with a wrong clock
     picture     the stations that match one query, encoded as frames
     viewers     the connected viewers, their pictures and their pending frames
+    alarm_log   pairs the results of the cluster's conditions into alarms
 
 A reading updates a series, and `Portal.refresh` propagates the change to the pictures that contain the station.
 """

@@ -59,15 +59,24 @@ class Viewer:
 
 
 class Portal:
-    """The state of the live map: the connected browsers, their query results, and the stations' data."""
+    """The state of the live map: the connected browsers, their query results, and the stations' data.
 
-    def __init__(self, settings: WebSettings, quantities: Iterable[str], needed: HoursNeeded) -> None:
+    `addresses` counts the viewers by address. Instances that share it share the limits on viewers.
+    """
+
+    def __init__(
+        self,
+        settings: WebSettings,
+        quantities: Iterable[str],
+        needed: HoursNeeded,
+        addresses: Counter[str] | None = None,
+    ) -> None:
         self.needed = needed
         self.city = {quantity: Stations(needed) for quantity in quantities}
         self.pictures: dict[MapQuery, Picture] = {}
         self._settings = settings
         self._viewers: set[Viewer] = set()
-        self._addresses: Counter[str] = Counter()
+        self._addresses: Counter[str] = Counter() if addresses is None else addresses
         self._numbers = itertools.count(1)
         self._status = b""
         self._completed: dict[Picture, bool] = {}
@@ -75,7 +84,7 @@ class Portal:
     def join(self, address: str) -> Viewer:
         """Admit a viewer. Raises RefusedError if the total or per-address viewer limit is reached."""
         most, most_here = self._settings.viewers, self._settings.viewers_per_address
-        if len(self._viewers) >= most:
+        if self._addresses.total() >= most:
             raise RefusedError(f"the page has its limit of {most} viewers", code="limit")
         if self._addresses[address] >= most_here:
             raise RefusedError(f"the page has its limit of {most_here} viewers from your address", code="limit")

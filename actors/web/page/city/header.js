@@ -1,6 +1,7 @@
 // The page header: title, connection state, and links to the wall display and other languages.
 import { html } from "../vendor/lit-html.js";
 import { addressOf } from "./choices.js";
+import { account } from "./login.js";
 import { LANGUAGES, durationText, language, say, timeText } from "./words.js";
 /** @import { Live } from "./live.js" */
 /** @import { Choices, Scene } from "./types" */
@@ -22,6 +23,7 @@ export function header(title, scene, live, choices, pause) {
     ${[...LANGUAGES].map(([lang, name]) =>
       lang === language ? "" : html`<a lang=${lang} href=${addressOf({ ...choices, lang })}>${name}</a>`,
     )}
+    ${account()}
   </nav>`;
   return html`<header class="top">
     <img src=${new URL("../icon.svg", import.meta.url).href} alt="" />

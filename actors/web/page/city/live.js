@@ -1,5 +1,6 @@
 // The map's WebSocket client: sends queries and tracks the picture. Protocol: actors/web/portal/viewers.py.
 import { keepConnected } from "../socket.js";
+import { checkSession } from "./login.js";
 /** @import { Picture, Question, Status } from "./types" */
 
 /** Minimum interval between queries. The server refuses more than ten per second. */
@@ -47,6 +48,7 @@ export class Live {
       closed: (reason) => {
         this.lostSince ??= Date.now() / 1000;
         this.refusal = reason;
+        checkSession();
         changed();
       },
     });

@@ -31,7 +31,7 @@ const limits = new Map();
 let openStation = choices.station;
 let spoken = { text: "", subject: "", atMs: 0 };
 // Loaded at first use.
-/** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js"), coverage?: typeof import("./coverage.js") }} */
+/** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js"), conditions?: typeof import("./conditions.js"), coverage?: typeof import("./coverage.js") }} */
 const screens = {};
 
 const mapElement = Object.assign(document.createElement("div"), { id: "map", role: "group", ariaLabel: say("map.keys") });
@@ -58,6 +58,7 @@ function applyChoices() {
   if (live.asking) paused = null;
   if (choices.station !== null) import("./station.js").then((station) => loaded({ station }), reloadIfOutdated);
   if (choices.alarms) import("./alarms.js").then((alarms) => loaded({ alarms }), reloadIfOutdated);
+  if (choices.alarms) import("./conditions.js").then((conditions) => loaded({ conditions }), reloadIfOutdated);
   if (choices.sources) import("./coverage.js").then((coverage) => loaded({ coverage }), reloadIfOutdated);
   draw();
 }
@@ -126,7 +127,7 @@ function details(scene) {
   if (station !== null && screens.station) return screens.station.stationPanel(scene, station, days, choose, draw);
   return html`${tabs(say("list"), [[false, say("stations")], [true, say("alarms")]], alarms, (alarms) => choose({ alarms }))}
     ${live.status?.demo?.delivered && !screens.station ? html`<p class="muted">${say("demo.hint")}</p>` : ""}
-    ${alarms ? screens.alarms?.alarmList(scene, draw) : stationList(scene, choose)}`;
+    ${alarms ? screens.conditions?.conditionAlarms(screens.alarms?.alarmList(scene, draw), choose, draw) : stationList(scene, choose)}`;
 }
 
 /**

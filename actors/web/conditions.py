@@ -1,0 +1,209 @@
+"""`GET /conditions`: the active and the recent alarms of the cluster's conditions, with the cluster's own times.
+
+The results come from a subscription of the visitor's user, so the cluster applies the rules for access to conditions.
+The subscription is open only while somebody looks at the alarms. It is renewed periodically, because the removal of a
+condition deletes its retained results without notifying subscribers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import time
+from collections.abc import Collection
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from actors.web.output import in_turns
+from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, ActiveAlarms, AlarmLog, Result, alarms_of
+from actors.web.site import Site
+from actors.web.users import Visitor
+from cluster.client import Client, Notification, Subscription
+from cluster.errors import FilterError, KittiwakeError, RefusedError
+from cluster.language import F
+from cluster.readings.reading import ReadingColumns, readings_of, station_name
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
+
+log = logging.getLogger("kittiwake.web")
+
+ACTIVE_MAX = 500
+ENDED_MAX = 100
+"""Maximum numbers of alarms in a response, which also has the full counts."""
+RENEW_S = 60.0
+RENEW_MIN_S = 1.0
+"""Minimum time between two renewals. A result that discards state causes an early one."""
+IDLE_S = 300.0
+RETRY_S = 5.0
+PATIENCE_S = 2.0
+"""How long the first request waits for the retained results."""
+FRESH_S = 0.5
+"""How long a response is reused."""
+MARGIN_S: Final = 5
+"""Subtracted from a role's `past`, which the cluster measures by its own clock."""
+
+
+class ConditionAlarms:
+    """Handles `GET /conditions` for one visitor's view, while `run` is running."""
+
+    def __init__(self, site: Site, visitor: Visitor, quantities: Collection[str]) -> None:
+        self._site = site
+        self._visitor = visitor
+        self._quantities = quantities
+        self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
+        self._wanted = asyncio.Event()
+        self._wanted_s = -math.inf
+        self._answered = asyncio.Event()
+        self._warning = ""
+        self._clear()
+
+    def _clear(self) -> None:
+        self._active, self._log = ActiveAlarms(), AlarmLog()
+        self._state, self._past = "loading", "loading"
+        self._body, self._body_s = b"", -math.inf
+        self._answered.clear()
+
+    async def serve(self, _: web.Request) -> web.Response:
+        self._wanted_s = time.monotonic()
+        self._wanted.set()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._answered.wait(), PATIENCE_S)
+        if time.monotonic() - self._body_s > FRESH_S:
+            self._body, self._body_s = self._document(), time.monotonic()
+        response = web.Response(body=self._body, content_type="application/json", headers={"Cache-Control": "no-store"})
+        response.enable_compression()
+        return response
+
+    def _document(self) -> bytes:
+        active, ended = alarms_of(self._active.starts.values()), self._log.ended(self._active, time.time())
+        document = {
+            "state": self._state,
+            "past": "partial" if self._log.overflowed else self._past,
+            "active_count": len(active),
+            "ended_count": len(ended),
+            "active": active[:ACTIVE_MAX],
+            "ended": ended[:ENDED_MAX],
+        }
+        if not self._visitor.is_logged_in and self._site.config.web.conditions is None:
+            for alarm in (*active, *ended):  # a key can name a customer or a patient
+                alarm.key = None
+        return msgspec.json.encode(document)
+
+    async def run(self) -> None:
+        """Follow the conditions' results until cancelled. The results are discarded when the permission changes."""
+        changes = self._visitor.changes()
+        await anext(changes)
+        while True:
+            async with asyncio.TaskGroup() as tasks:
+                following = tasks.create_task(self._follow())
+                await anext(changes)
+                following.cancel()
+            self._clear()
+
+    async def _follow(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        while not task.cancelling():  # a TaskGroup swallows a cancellation that coincides with an error
+            if self._is_idle():
+                self._clear()
+                self._wanted.clear()
+                await self._wanted.wait()
+            try:
+                await self._connect()
+            except* KittiwakeError as errors:
+                self._fail(errors.exceptions[0])
+            await asyncio.sleep(RETRY_S)  # within `except*`, a cancellation would become an exception group
+
+    def _is_idle(self) -> bool:
+        return time.monotonic() - self._wanted_s > IDLE_S
+
+    def _fail(self, error: BaseException) -> None:
+        # A role that can receive no result has no alarms.
+        self._state = "live" if isinstance(error, FilterError) else "unavailable"
+        self._answered.set()
+        if self._state != "live" and self._warning != (warning := str(error)):
+            self._warning = warning
+            log.warning("the map gets no alarms for the user %r: %s", self._visitor.user, warning)
+
+    async def _connect(self) -> None:
+        """Follow the results until nobody looks at them. Raises KittiwakeError if some may have been missed."""
+        names = self._site.config.web.conditions
+        if names == []:
+            raise FilterError("web.conditions is empty")
+        named = F[NAME_ATTRIBUTE].is_string() if names is None else F[NAME_ATTRIBUTE].in_(names)
+        text = str(named & F["what"].in_([*STARTS, *ENDS, *DISCARDS]))
+        async with self._site.connect() as client, asyncio.TaskGroup() as tasks:
+            readers: list[asyncio.Task[None]] = []
+            past, reconnections = None, 0
+            while not self._is_idle():
+                # The new subscription opens before the old one closes, so that no result falls between them.
+                outdated = asyncio.Event()
+                subscription = await client.subscribe(text, policy="disconnect", initial="valid", wakes=False)
+                active = ActiveAlarms()
+                await self._add(await subscription.caught_up(), active)
+                self._active, self._state, self._warning = active, "live", ""
+                self._answered.set()
+                readers.append(tasks.create_task(self._read(subscription, active, outdated)))
+                if past is None or (past.done() and reconnections != client.reconnections):
+                    past, reconnections = tasks.create_task(self._load_past(client, text)), client.reconnections
+                await asyncio.sleep(RENEW_MIN_S)
+                if len(readers) > 1:
+                    readers.pop(0).cancel()
+                await self._until_renewal(client, outdated)
+            for task in filter(None, (*readers, past)):
+                task.cancel()
+
+    async def _until_renewal(self, client: Client, outdated: asyncio.Event) -> None:
+        reconnections, until_s = client.reconnections, time.monotonic() + RENEW_S
+        while not outdated.is_set() and reconnections == client.reconnections and time.monotonic() < until_s:
+            self._state = "live" if client.connected else "unavailable"
+            await asyncio.sleep(RENEW_MIN_S)
+
+    async def _read(self, subscription: Subscription, active: ActiveAlarms, outdated: asyncio.Event) -> None:
+        async with subscription:
+            while notifications := await subscription.take():
+                await self._add(notifications, active)
+                if any(one.what in DISCARDS for one in notifications):
+                    outdated.set()
+
+    async def _load_past(self, client: Client, text: str) -> None:
+        """Add the stored results of the last PERIOD_S, as far as the role may read them and the cluster has them."""
+        permission = await self._visitor.permission() if self._site.local else None
+        period_s = PERIOD_S if permission is None else min(PERIOD_S, permission.past_us / 1e6 - MARGIN_S)
+        self._past = "partial"
+        if period_s > 0:
+            since = datetime.fromtimestamp(time.time() - period_s, UTC)
+            with contextlib.suppress(RefusedError):
+                self._past = "loading"
+                async with await client.subscribe(text, since=since, before="now", partial=True, wakes=False) as past:
+                    while notifications := await past.take():
+                        await self._add(notifications, ActiveAlarms())
+                if period_s == PERIOD_S and self._site.config.output.all:
+                    self._past = "complete"
+                    return
+            self._past = "partial"
+
+    async def _add(self, notifications: list[Notification], active: ActiveAlarms) -> None:
+        async for notification in in_turns(notifications):
+            if (result := self._result(notification)) is not None:
+                active.add(result)
+                self._log.add(result)
+
+    def _result(self, one: Notification) -> Result | None:
+        """Convert a notification, or return None if it neither starts nor ends an alarm."""
+        attributes = one.attributes
+        name = str(attributes[NAME_ATTRIBUTE])
+        if one.publisher != PUBLISHER_PREFIX + name or not (one.what in STARTS or one.what in ENDS):
+            return None  # any client can publish the attribute `condition`, but none has this id
+        if one.what == "left" and "since" not in attributes:
+            return None  # a device has left a ranking
+        station = attributes.get(self._columns.station)
+        is_key = station is not None and station in (one.per if isinstance(one.per, tuple) else (one.per,))
+        readings = readings_of(attributes, self._columns, one.time)
+        values = tuple((each.quantity, each.value) for each in readings if each.quantity in self._quantities)
+        key, shown = str(attributes.get("key", "")), station_name(station) if is_key else None
+        return Result(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, shown, values)

@@ -1,0 +1,119 @@
+"""Pairs the results of the cluster's conditions into alarms with a start and an end.
+
+An alarm starts with `entered` or `silent`, and ends with `left` or `back`. Only the retained results and the live ones
+after them decide which alarms are active. A stored start without an end proves nothing, because its condition may have
+been removed or restarted since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+
+STARTS: Final = {"entered": "when", "silent": "silent"}
+ENDS: Final = {"left": "when", "back": "silent"}
+"""The kind of alarm that each type of result starts or ends."""
+DISCARDS: Final = ("retired", "full", "forgotten", "restarted", "ended")
+"""The types of result after which an active alarm may be gone without an end."""
+RESULTS_MAX = 5_000
+"""Maximum number of results kept for listing past alarms. The one that was added first is dropped."""
+PERIOD_S: Final = 24 * 3600
+
+
+class Result(NamedTuple):
+    """A condition's result that starts or ends an alarm. Times are Unix seconds."""
+
+    condition: str
+    key: str
+    what: str
+    at_s: float
+    sequence: int
+    """Orders results with the same time. With the fields above, it identifies the result."""
+    since_s: float
+    """When the expression became true or false, before `lasting` or `ended_for`. For silence, the last reading."""
+    accepted_s: float
+    station: str | None
+    values: tuple[tuple[str, float], ...]
+
+    @property
+    def alarm(self) -> tuple[str, str, str]:
+        return self.condition, self.key, STARTS.get(self.what) or ENDS[self.what]
+
+
+class Alarm(msgspec.Struct):
+    """An alarm as sent to browsers. Times are Unix seconds, and None if unknown."""
+
+    condition: str
+    kind: str
+    station: str | None
+    key: str | None
+    since: float | None
+    """When the expression became true, or the time of the last reading before the silence."""
+    raised: float | None
+    """When the condition reported the alarm."""
+    until: float | None
+    values: dict[str, float]
+    """The values of the reading that raised the alarm."""
+
+
+class ActiveAlarms:
+    """The alarms that are active according to one subscription's retained and live results."""
+
+    def __init__(self) -> None:
+        self.starts: dict[tuple[str, str, str], Result] = {}
+
+    def add(self, result: Result) -> None:
+        if result.what in STARTS:
+            self.starts[result.alarm] = result
+        else:
+            self.starts.pop(result.alarm, None)
+
+
+class AlarmLog:
+    """The recent results from all sources, in any order and with duplicates."""
+
+    def __init__(self) -> None:
+        self._results: dict[tuple[str, str, str, float, int], Result] = {}
+        self.overflowed = False
+
+    def add(self, result: Result) -> None:
+        self._results.setdefault(result[:5], result)
+        if len(self._results) > RESULTS_MAX:
+            del self._results[next(iter(self._results))]
+            self.overflowed = True
+
+    def ended(self, active: ActiveAlarms, now_s: float) -> list[Alarm]:
+        """Return the alarms that are no longer active and have a result in the last PERIOD_S, newest first."""
+        started: dict[tuple[str, str, str], Result] = {}
+        pairs: list[tuple[Result | None, Result]] = []
+        for result in sorted(self._results.values(), key=lambda one: (one.at_s, one.sequence)):
+            start = started.pop(result.alarm, None)
+            if result.what in ENDS:
+                pairs.append((start, result))
+            else:
+                started[result.alarm] = result
+                if start is not None:
+                    pairs.append((start, start))
+        current = {start[:5] for start in active.starts.values()}
+        pairs += [(start, start) for start in started.values() if start[:5] not in current]
+        pairs.sort(key=lambda pair: -pair[1].at_s)
+        return [_alarm(start, last) for start, last in pairs if now_s - last.accepted_s <= PERIOD_S]
+
+
+def alarms_of(starts: Iterable[Result]) -> list[Alarm]:
+    """Return the alarms that began with these results and have no known end, newest first."""
+    return [_alarm(start, start) for start in sorted(starts, key=lambda one: -one.since_s)]
+
+
+def _alarm(start: Result | None, last: Result) -> Alarm:
+    alarm = Alarm(last.condition, last.alarm[2], last.station, last.key, None, None, None, {})
+    if last.what == "back":
+        alarm.since, alarm.until = last.since_s, last.at_s
+    elif last.what == "left":
+        alarm.until = last.since_s
+    if start is not None:
+        alarm.since, alarm.raised = start.since_s, start.at_s
+        alarm.values = dict(start.values) if start.what == "entered" else {}
+    return alarm

@@ -1,0 +1,99 @@
+"""Browser sessions of the map and the console: random tokens that stand for a user's login.
+
+A session's credentials are checked again whenever the users change, so a user who is disabled or loses the secret is
+locked out at the next request. Sessions are kept in memory, and end with the process.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from actors.web.users import KnownUsers
+from cluster.errors import KittiwakeError, RefusedError
+from cluster.users.gate import Gate, LoggedIn, LoginRefused, LoginRequest
+
+LOGIN_S = 12 * 3600.0
+RECHECK_S = 60.0
+"""Interval for checking credentials while the users do not change, because a replaced secret expires by the clock."""
+SESSIONS_MAX: Final = 10_000
+SESSIONS_PER_USER = 100
+"""Beyond either limit, the oldest session ends. The limit per user keeps one user from logging out the others."""
+UNDECIDED: Final = ("too_many", "unavailable")
+"""The refusal codes that say nothing about the credentials."""
+
+
+class AccessDenied(KittiwakeError):
+    """The credentials or the token do not grant access."""
+
+
+@dataclass(slots=True)
+class Session:
+    request: LoginRequest
+    login: LoggedIn
+    ends_s: float
+    """When the session expires, in Unix seconds."""
+    version: int
+    """The version of the users against which the credentials were last checked."""
+    checked_s: float
+
+    @property
+    def user(self) -> str:
+        return self.login.permission.user
+
+
+class Sessions:
+    """Issues and validates session tokens. `authorise` raises AccessDenied for a login that may not have a session."""
+
+    def __init__(self, users: KnownUsers, authorise: Callable[[LoggedIn], None]) -> None:
+        self._users = users
+        self._authorise = authorise
+        self._sessions: dict[str, Session] = {}  # oldest first
+
+    async def log_in(self, request: LoginRequest) -> str:
+        """Return the token of a new session. Raises AccessDenied, or RefusedError if the caller should try again."""
+        gate = await self._users.gate()
+        version, login = gate.version, await self._check(gate, request)
+        ends_s = min(time.time() + LOGIN_S, math.inf if login.ends_ms is None else login.ends_ms / 1000)
+        own = [token for token, one in self._sessions.items() if one.user == login.permission.user]
+        if len(own) >= SESSIONS_PER_USER or len(self._sessions) >= SESSIONS_MAX:
+            self.log_out(next(iter(own or self._sessions)))
+        token = secrets.token_urlsafe(32)
+        self._sessions[token] = Session(request, login, ends_s, version, time.monotonic())
+        return token
+
+    async def find(self, token: str, users_age_s: float = 0.0) -> Session | None:
+        """Return a token's session, or None if it is unknown or has ended. Raises RefusedError like `log_in`.
+
+        `users_age_s` is how long a change of the users may go unnoticed.
+        """
+        gate, session = await self._users.gate(users_age_s), self._sessions.get(token)
+        if session is None or time.time() >= session.ends_s:
+            self.log_out(token)
+            return None
+        if session.version != (version := gate.version) or time.monotonic() - session.checked_s > RECHECK_S:
+            try:
+                session.login = await self._check(gate, session.request)
+            except AccessDenied:
+                self.log_out(token)
+                return None
+            session.version, session.checked_s = version, time.monotonic()
+        return session
+
+    def log_out(self, token: str) -> None:
+        self._sessions.pop(token, None)
+
+    async def _check(self, gate: Gate, request: LoginRequest) -> LoggedIn:
+        if gate.is_open:
+            raise AccessDenied("this cluster has no users")
+        outcome = await self._users.log_in(gate, request)
+        if isinstance(outcome, LoginRefused):
+            if outcome.code in UNDECIDED:
+                raise RefusedError(outcome.reason, code=outcome.code)
+            raise AccessDenied(outcome.reason)
+        self._authorise(outcome)
+        return outcome
