@@ -46,7 +46,7 @@ def rates_of(status: Document, earlier: Sequence[Totals]) -> Rates:
             if member["layer"] == CONNECTION_POINT:
                 notifications += _rate(member, "notifications", earlier) or 0.0
     accepted = sum(layers[CONNECTION_POINT, None].values(), 0.0)
-    slices = {}
+    slices: dict[tuple[str, int], float] = {}
     for rates in layers.values():
         total = sum(rates.values())
         factor = accepted / total if abs(total - accepted) < TOLERANCE * max(total, accepted) else 1.0
