@@ -149,6 +149,8 @@ async def test_a_condition_sends_only_its_results_and_skips_private_readings(tmp
             assert "condition_scope" not in got
             await sensor.publish({"t": 21, "room": 1})
             assert (await anext(everything)).attributes["what"] == "left"
+            late = await app.subscribe('condition == "hot"', initial="valid")
+            assert [one.attributes["what"] for one in await late.caught_up()] == ["left"]
 
 
 @conversation
