@@ -27,7 +27,8 @@ from actors.commands.running import run
     metavar="URL",
     help="Let subscriptions notify this URL and the paths below it, in addition to ngsi.endpoints. Repeatable.",
 )
-def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...]) -> None:
+@click.option("--discard-unreadable", is_flag=True, help="Delete the subscriptions that ngsi.key does not decrypt.")
+def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], discard_unreadable: bool) -> None:
     """Serve NGSI-v2 for a running cluster until SIGINT (Ctrl-C) or SIGTERM, and print its address.
 
     Entities, subscriptions and pending notifications are stored in the cluster. Run one server per cluster: a second
@@ -45,7 +46,7 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...]) -> N
     config = replace(config, ngsi=settings if port is None else replace(settings, port=port))
 
     async def serve() -> None:
-        async with serving(config) as server:
+        async with serving(config, discard_unreadable=discard_unreadable) as server:
             click.echo(server.url)
             await server.maintain()
 

@@ -32,8 +32,8 @@ from cluster.ngsi.query import Query
 from cluster.ngsi.syntax import date_at, in_paths
 from cluster.users.permission import Permission
 
-DELETION_S: Final = 60.0
-"""How long the publication of a deletion stays retained, if a crash prevents its withdrawal."""
+TRANSIENT_S: Final = 60.0
+"""How long a deletion or a placeholder stays retained, if a crash prevents its withdrawal or replacement."""
 SCAN_S: Final = 0.005
 """How long a query may run before it lets other requests proceed."""
 
@@ -135,11 +135,14 @@ class Entities:
         entity, key = change.entity, replacing_key(change.entity)
         with self._subscriptions.triggered(change, before, now_us) as (change, notified):
             if change.alteration == "entityDelete":
-                await self._storage.put(key, publication(change, notified), DELETION_S)
+                await self._storage.put(key, publication(change, notified), TRANSIENT_S)
                 self._discard(entity)
                 await self._storage.delete(key)
             else:
-                await self._storage.put(key, publication(change, notified))
+                attributes = publication(change, notified)
+                if notified and not before.created_us:  # a refused creation must not notify
+                    await self._storage.reserve(key, TRANSIENT_S)
+                await self._storage.put(key, attributes)
                 self._remember(entity)
         await self._subscriptions.store_deactivated()
 

@@ -16,8 +16,9 @@ from aiohttp.typedefs import Handler
 from actors.ngsi import entity_routes, subscription_routes
 from actors.ngsi.entities import Entities
 from actors.ngsi.request import Call, Route, json_response
-from actors.ngsi.storage import Connect, Storage, SupersededError, open_storage
+from actors.ngsi.storage import Storage, SupersededError, open_storage
 from actors.ngsi.subscriptions import Subscriptions
+from actors.storage.ngsi_key import ngsi_key
 from actors.web import guard
 from actors.web.api.logins import CHALLENGE, USERS_AGE_S, Logins
 from actors.web.connecting import internal_client
@@ -49,9 +50,9 @@ _HEADERS: Final = {401: CHALLENGE, 429: {"Retry-After": "1"}, 503: {"Retry-After
 class Server:
     """A running NGSI-v2 server, as `serving` provides it."""
 
-    def __init__(self, config: Config, url: str, storage: Storage, users: KnownUsers, gate: Gate) -> None:
+    def __init__(self, config: Config, url: str, storage: Storage, users: KnownUsers, gate: Gate, key: bytes) -> None:
         self.url = url
-        self.subscriptions = Subscriptions(config, storage, gate)
+        self.subscriptions = Subscriptions(config, storage, gate, key)
         self.entities = Entities(storage, self.subscriptions)
         self._storage = storage
         self._users = users
@@ -143,10 +144,10 @@ class Server:
 
 
 @contextlib.asynccontextmanager
-async def serving(config: Config, connect: Connect | None = None) -> AsyncIterator[Server]:
+async def serving(config: Config, *, discard_unreadable: bool = False) -> AsyncIterator[Server]:
     """Load the entities and subscriptions from the cluster, and serve requests within the block.
 
-    The caller runs `Server.maintain`. `connect` replaces the connection to the cluster that `config` describes.
+    The caller runs `Server.maintain`. `discard_unreadable` deletes the subscriptions whose key is lost.
     """
     settings, users = config.ngsi, KnownUsers(config)
     context = None if settings.tls is None else tls_context(settings.tls, "ngsi.tls")
@@ -158,11 +159,11 @@ async def serving(config: Config, connect: Connect | None = None) -> AsyncIterat
     with listen(settings) as listener:
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.host, settings.host)
         url = f"{'http' if context is None else 'https'}://{join_address(host, listener.getsockname()[1])}"
-        async with open_storage(connect or connect_internally) as storage:
-            server = Server(config, url, storage, users, await users.gate())
+        async with open_storage(connect_internally) as storage:
+            server = Server(config, url, storage, users, await users.gate(), await ngsi_key(config))
             try:
                 await server.entities.load()
-                await server.subscriptions.load()
+                await server.subscriptions.load(discard_unreadable=discard_unreadable)
                 async with serve_app(server.make_app(), listener, context):
                     yield server
             finally:

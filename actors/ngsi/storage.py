@@ -25,7 +25,7 @@ Connect = Callable[..., Client]
 """Returns a client, given a suffix for its client id and further arguments of `Client`."""
 
 WRITER: Final = "ngsi.writer"
-"""The attribute that holds the token of the running server."""
+"""The attribute that holds the token of the running server, or True in a placeholder."""
 
 log = logging.getLogger("kittiwake")
 
@@ -85,6 +85,13 @@ class Storage:
         except RejectedError as error:
             code = "RequestEntityTooLarge" if error.sequence is None else "ServiceUnavailable"
             raise NgsiError(f"the cluster cannot store this: {error.reason}", code) from error
+
+    async def reserve(self, key: str, valid_for: float) -> None:
+        """Store a placeholder for a new record, or raise NgsiError at the limit for retained publications.
+
+        The cluster delivers a publication even if it cannot retain it, but accepts a replacement at that limit.
+        """
+        await self.put(key, {WRITER: True}, valid_for)
 
     async def delete(self, key: str) -> None:
         await self.writer.unpublish(key=key)

@@ -14,12 +14,13 @@ import secrets
 from collections.abc import Iterator
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
+from actors.ngsi.encryption import SubscriptionCipher
 from actors.ngsi.queue import Queue
 from actors.ngsi.storage import Storage
 from actors.sinks.urls import AllowedUrls
+from actors.storage.ngsi_key import NGSI_KEY
 from actors.web.api.logins import Caller
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
@@ -42,20 +43,31 @@ class Subscriptions:
 
     Args:
         gate: Provides the current permissions of the subscriptions' owners.
+        key: The secret with which the stored subscriptions are encrypted.
     """
 
-    def __init__(self, config: Config, storage: Storage, gate: Gate) -> None:
+    def __init__(self, config: Config, storage: Storage, gate: Gate, key: bytes) -> None:
         self.config = config
         self.storage = storage
         self.allowed = AllowedUrls(config.ngsi.endpoints)
         self.triggers = Triggers()
         self._gate = gate
+        self._cipher = SubscriptionCipher(key)
         self._queues: dict[str, Queue] = {}
         self._deactivated: list[Trigger] = []
         self._changing = asyncio.Lock()
 
-    async def load(self) -> None:
-        stored = [msgspec.json.decode(text, type=Subscription) for text in await self.storage.load(SUBSCRIPTION)]
+    async def load(self, *, discard_unreadable: bool) -> None:
+        """Load the subscriptions and open their queues. Raises ConfigError if the key does not fit some of them."""
+        records = dict(map(self._cipher.decrypt, await self.storage.load(SUBSCRIPTION)))
+        unreadable = [id for id, one in records.items() if one is None]
+        if unreadable and not discard_unreadable:
+            raise ConfigError(
+                f"{NGSI_KEY} does not decrypt {len(unreadable):,} of the stored subscriptions: restore the key from a "
+                "backup, or delete those subscriptions with `kittiwake ngsi --discard-unreadable`"
+            )
+        await asyncio.gather(*(self.storage.delete(_key(id)) for id in unreadable))
+        stored = [one for one in records.values() if one is not None]
         for subscription in sorted(stored, key=lambda one: one.created_us):
             self.triggers.put(Trigger(subscription))
         self._queues = {name: Queue(name, self) for name in {name for one in stored for name in one.queues}}
@@ -110,7 +122,7 @@ class Subscriptions:
         async with self._changing:
             subscription = self.get(permission, service, id).subscription
             await self.storage.verify()
-            await self.storage.delete(_key(subscription))
+            await self.storage.delete(_key(id))
             self.triggers.remove(id)
             await self._delete_unused(subscription)
 
@@ -163,7 +175,7 @@ class Subscriptions:
             await self._queues.pop(name).close(delete=True)
 
     async def _store(self, subscription: Subscription) -> None:
-        await self.storage.put(_key(subscription), {SUBSCRIPTION: msgspec.json.encode(subscription).decode()})
+        await self.storage.put(_key(subscription.id), {SUBSCRIPTION: self._cipher.encrypt(subscription)})
 
     def _owned(self, user: str) -> list[Subscription]:
         return [one.subscription for one in self.triggers.by_id.values() if one.subscription.owner == user]
@@ -215,8 +227,8 @@ class Subscriptions:
                     await self._store(trigger.subscription)
 
 
-def _key(subscription: Subscription) -> str:
-    return f"ngsi#subscription#{subscription.id}"
+def _key(id: str) -> str:
+    return f"ngsi#subscription#{id}"
 
 
 def _is_visible(subscription: Subscription, permission: Permission, service: str) -> bool:

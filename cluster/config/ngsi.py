@@ -9,6 +9,10 @@ from msgspec import Meta
 from cluster.config.base import Port, Positive, Settings
 from cluster.config.listeners import TlsFiles
 
+SERVER_CLIENT_ID = "kittiwake/ngsi"
+RECORD_KEY_PREFIX = "ngsi#"
+"""The prefix of the replacing keys under which the NGSI server retains its entities and subscriptions."""
+
 
 class NgsiSettings(Settings, frozen=True):
     """The FIWARE NGSI-v2 API, which `kittiwake ngsi` serves.

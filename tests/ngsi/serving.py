@@ -60,10 +60,10 @@ class Api:
 
 
 @contextlib.asynccontextmanager
-async def ngsi_api(config, connect=None, **settings):
+async def ngsi_api(config, discard_unreadable=False, **settings):
     """Serve NGSI on a free port, for the running broker with this configuration."""
     config = replace(config, ngsi=replace(config.ngsi, **{"port": 0, "endpoints": ["http://127.0.0.1:*"], **settings}))
-    async with serving(config, connect) as server, aiohttp.ClientSession() as session:
+    async with serving(config, discard_unreadable=discard_unreadable) as server, aiohttp.ClientSession() as session:
         api = Api(session, server.url, server)
         api.maintenance = asyncio.create_task(server.maintain())
         try:
@@ -71,13 +71,6 @@ async def ngsi_api(config, connect=None, **settings):
         finally:
             api.maintenance.cancel()
             await asyncio.gather(api.maintenance, return_exceptions=True)
-
-
-def ngsi_over(cluster, config, user=None):
-    """Like `ngsi_api`, for a LocalCluster. If it has users, `user` must be one who may do everything."""
-    return ngsi_api(
-        config, lambda suffix, **more: cluster.connect(f"{user or 'kittiwake'}/ngsi{suffix}", user=user, **more)
-    )
 
 
 class Received(NamedTuple):

@@ -10,7 +10,9 @@ import sys
 import aiohttp
 import pytest
 
-from tests.edge_broker import edge_broker
+from actors.storage.ngsi_key import import_ngsi_key, ngsi_key
+from cluster.errors import ConfigError
+from tests.edge_broker import edge_broker, edge_config
 from tests.ngsi.serving import PATIENCE_S, Api, endpoint, ngsi_api
 
 
@@ -71,6 +73,43 @@ def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
             assert "lost" not in (await api.ok(f"GET {path}"))["notification"]
 
     asyncio.run(run())
+
+
+def test_a_creation_that_cannot_be_stored_notifies_nobody(tmp_path):
+    async def run():
+        broker = edge_broker(tmp_path, valid={"publications": 3})
+        async with broker as broker, endpoint() as hook, ngsi_api(broker.config) as api:
+            await api.subscribe(hook.url)
+            await api.upsert("R1", n=1)
+            assert (await api("POST /v2/entities?options=keyValues", {"id": "R2", "n": 2})).status == 503
+            await api.upsert("R1", n=3)
+            await api.ok("DELETE /v2/entities/R1")
+            await api.upsert("R2", n=4)
+            assert sorted(await hook.values("n", 3)) == [1, 3, 4]
+
+    asyncio.run(run())
+
+
+def test_a_lost_key_stops_the_server_until_the_subscriptions_are_discarded(tmp_path):
+    async def run():
+        async with edge_broker(tmp_path) as broker:
+            async with ngsi_api(broker.config) as api:
+                await api.subscribe("http://127.0.0.1:1/", status="inactive")
+            (tmp_path / "ngsi.key").unlink()
+            with pytest.raises(ConfigError, match="does not decrypt 1 of"):
+                await contextlib.AsyncExitStack().enter_async_context(ngsi_api(broker.config))
+            for discard in (True, False):
+                async with ngsi_api(broker.config, discard_unreadable=discard) as api:
+                    assert await api.ok("GET /v2/subscriptions") == []
+
+    asyncio.run(run())
+
+
+def test_the_key_moves_to_the_store(tmp_path, store_url):
+    key, config = asyncio.run(ngsi_key(edge_config(tmp_path))), edge_config(tmp_path, store={"url": store_url})
+    assert import_ngsi_key(tmp_path, config)
+    (tmp_path / "ngsi.key").unlink()
+    assert asyncio.run(ngsi_key(config)) == key
 
 
 class Command:

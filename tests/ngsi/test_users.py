@@ -3,8 +3,11 @@
 import asyncio
 import base64
 
+import pytest
 import yaml
 
+from cluster import connect
+from cluster.errors import KittiwakeError
 from cluster.users.secrets import made_secret, stored_secret
 from tests.edge_broker import edge_broker
 from tests.ngsi.serving import endpoint, eventually, ngsi_api
@@ -94,3 +97,31 @@ async def test_a_batch_counts_against_the_rate_limit(api, hook, directory):
     refused = await api("POST /v2/entities", {"id": "late"}, **login("slow"))
     assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
     await api.ok("POST /v2/entities", {"id": "late"}, **login("maria"))
+
+
+def test_other_users_can_neither_read_credentials_nor_change_the_records(tmp_path):
+    async def run():
+        write_users(tmp_path, ROLES)
+        three, maria = login("three"), login("maria")
+        async with (
+            edge_broker(tmp_path) as broker,
+            endpoint() as hook,
+            connect(broker.url, user="maria", password=SECRET) as client,
+        ):
+            async with ngsi_api(broker.config) as api:
+                custom = {"httpCustom": {"url": f"{hook.url}/s3cret", "headers": {"X-Key": "s3cret"}}}
+                path = await api.subscribe(None, headers=three, notification=custom)
+                await api.upsert("R1", headers=maria, district=2)
+            records = await (await client.subscribe(initial="valid")).caught_up()
+            assert len(records) == 3
+            assert not any(b"s3cret" in one.payload for one in records)
+            for key in ("ngsi#writer", f"ngsi#subscription#{path[-24:]}", "ngsi##/#Room#R1"):
+                with pytest.raises(KittiwakeError, match="may not replace"):
+                    await client.unpublish(key=key)
+                with pytest.raises(KittiwakeError, match="may not replace"):
+                    await client.publish({"n": 1}, key=key, valid_for=60)
+            async with ngsi_api(broker.config) as api:
+                await api.ok("PATCH /v2/entities/R1/attrs?options=keyValues", {"district": 3}, **maria)
+                assert (await hook.next()).headers["X-Key"] == "s3cret"
+
+    asyncio.run(run())

@@ -20,6 +20,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from cluster.config import Config
+from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.forwarder import Forwarder
@@ -243,7 +244,7 @@ class PublicationIntake:
             payloads,
             frame.valid_for_ms,
             keys,
-            _permits(session),
+            _permits(session, keys),
             partial(_deny, session, session.instance),
             permission.limits.valid_publications,
             is_mqtt=publications.is_mqtt,
@@ -271,7 +272,7 @@ class PublicationIntake:
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
         """Withdraw the retained publication stored under `key`, if the user is allowed to. Reply to `connection`."""
-        permits = _permits(session)
+        permits = _permits(session, [key])
         used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
         if used != key:
             # The user may have published under the unprefixed key with an earlier role.
@@ -443,15 +444,20 @@ class PublicationIntake:
                     self._forwarder.send(access_point)
 
 
-def _permits(session: Session) -> Permits | None:
+def _permits(session: Session, keys: Iterable[str]) -> Permits | None:
     """Return a predicate for the retained publications that a client may replace, or None if it may replace all.
 
-    A client may replace its own publications, and any that its current role would allow it to publish.
+    A client may replace its own publications, and any that its current role would allow it to publish. Only the NGSI
+    server may replace that server's records, because it would not notice the change.
     """
     client_id, permission = session.client_id, session.permission
-    if permission.unrestricted_publish:
+    has_ngsi_key = client_id != SERVER_CLIENT_ID and any(key.startswith(RECORD_KEY_PREFIX) for key in keys)
+    if permission.unrestricted_publish and not has_ngsi_key:
         return None
-    return lambda holder: holder.publisher == client_id or permission.may_replace(holder.payload)
+    return lambda holder: (
+        holder.publisher == client_id
+        or (holder.publisher != SERVER_CLIENT_ID and permission.may_replace(holder.payload))
+    )
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:

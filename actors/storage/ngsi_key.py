@@ -1,0 +1,44 @@
+"""Keeps the key with which the NGSI server encrypts its subscriptions: in the data directory, or in the store."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from pathlib import Path
+
+from actors.storage.shared_store import open_store
+from actors.storage.users_file import locked, write_users
+from cluster.config import Config
+from cluster.errors import ConfigError
+
+NGSI_KEY = "ngsi.key"
+"""The name of both the file and the store's document."""
+
+
+async def ngsi_key(config: Config) -> bytes:
+    """Return the cluster's secret key, which the first call creates. Raises KittiwakeError."""
+    new, path = secrets.token_hex(32), config.directory / NGSI_KEY
+    if config.store.url is not None:
+        return await asyncio.to_thread(_stored_key, config, new.encode())
+    try:
+        async with locked(path):
+            if not path.exists():
+                write_users(path, new)
+        return path.read_bytes().strip()
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from error
+
+
+def _stored_key(config: Config, new: bytes) -> bytes:
+    with open_store(config) as store:
+        return store.documents.setdefault(NGSI_KEY, new)
+
+
+def import_ngsi_key(_: Path, config: Config) -> list[str]:
+    """Copy the key to the store, for `kittiwake store import`."""
+    path = config.directory / NGSI_KEY
+    if not path.exists():
+        return []
+    with open_store(config) as store:
+        store.documents.put(NGSI_KEY, path.read_bytes().strip())
+    return ["the key of the NGSI subscriptions"]
