@@ -57,7 +57,7 @@ def connect_sync(
     server_name: str | None = None,
     client_id: str | None = None,
     receive_window: int = 4096,
-    reconnect: bool = True,
+    reconnect: bool | Literal["migrate"] = True,
     connect_timeout_s: Duration = 10.0,
     backoff_s: tuple[float, float] = (0.05, 5.0),
     durable: bool = False,

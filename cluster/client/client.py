@@ -63,7 +63,7 @@ def connect(
     server_name: str | None = None,
     client_id: str | None = None,
     receive_window: int = 4096,
-    reconnect: bool = True,
+    reconnect: bool | Literal["migrate"] = True,
     connect_timeout_s: Duration = 10.0,
     backoff_s: tuple[float, float] = (0.05, 5.0),
     durable: bool = False,
@@ -98,6 +98,8 @@ def connect(
         receive_window: Maximum unread notifications buffered in the client. An abandoned stream may buffer four times
             as many.
         reconnect: Whether to reconnect after losing the connection. If False, a lost connection ends the client.
+            "migrate" is like False, but the client still moves off a connection point that is being removed, which
+            loses nothing.
         connect_timeout_s: How long to keep trying to establish the first connection.
         backoff_s: The initial and the maximum delay between connection attempts. For 15 s after a connection is lost,
             the delay does not grow beyond 0.5 s.
@@ -202,7 +204,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         password: Password | None = None,
         client_id: str | None = None,
         receive_window: int = 4096,
-        reconnect: bool = True,
+        reconnect: bool | Literal["migrate"] = True,
         connect_timeout_s: Duration = 10.0,
         backoff_s: tuple[float, float] = (0.05, 5.0),
         durable: bool = False,

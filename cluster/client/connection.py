@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from cluster.client.address import (
     SCHEME,
@@ -96,7 +96,7 @@ class ClientConnection:
         resolve: Callable[[str], Connector],
         credentials: Credentials,
         *,
-        reconnect: bool,
+        reconnect: bool | Literal["migrate"],
         backoff_s: tuple[float, float],
         rng: random.Random,
         bursting: Bursting | None = None,
@@ -119,7 +119,8 @@ class ClientConnection:
         self._credentials = credentials
         self._password = ""
         """The password for the next login, cleared as soon as it is sent."""
-        self.reconnect = reconnect
+        self.reconnect = bool(reconnect) and reconnect != "migrate"
+        self._only_migrates = reconnect == "migrate"
         self._backoff = Backoff(*backoff_s, rng)
         self.count = 0
         """The number of successful logins."""
@@ -233,7 +234,7 @@ class ClientConnection:
                 self._notices.lost(self.trouble, reconnect=self.reconnect)
             elif self.count and self._channel.is_open:
                 self._notices.not_connected(self.trouble)
-            if opened and not self.reconnect:
+            if self.count and not self.reconnect:
                 self._fail(ConnectionLostError(self.trouble))
                 return
             if opened:
@@ -419,7 +420,7 @@ class ClientConnection:
         if isinstance(outcome, Arrived):
             self._callbacks.arrived(outcome.inboxes)
         elif isinstance(outcome, Moving):
-            if self._former is None and not self._channel.closing and self.reconnect:
+            if self._former is None and not self._channel.closing and (self.reconnect or self._only_migrates):
                 self._part(link, outcome.addresses)
         elif isinstance(outcome, Restored):
             if self._protocol.former is not None:
@@ -495,6 +496,9 @@ class ClientConnection:
         if self._former_handle is not None:
             self._former_handle.cancel()
         if self._protocol.former is None or self._channel.failure is not None:
+            return
+        if self._only_migrates and not (self._protocol.former.is_whole and self._protocol.former.successor is not None):
+            self.stop(ConnectionLostError("the connection was lost during a migration"))
             return
         self._callbacks.arrived(self._protocol.settle())
         self._channel.flush_soon()

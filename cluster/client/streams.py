@@ -404,6 +404,11 @@ class Subscription(_Subscribed):
                 # Put back copies that hold no credit, because taking the originals released it.
                 self._queue.extendleft(replace(one, _holders=0) for one in reversed([*valid, *live]))
 
+    @property
+    def _is_live(self) -> bool:
+        """Whether all publications that `initial="valid"` or `since` delivers first have arrived."""
+        return not self._delivery.awaits_valid(self.id)
+
     async def awake(self, timeout: Duration = 40) -> None:
         """Wait until every announced source that can match this subscription sends the readings that match.
 

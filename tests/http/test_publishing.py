@@ -162,7 +162,7 @@ async def test_uplinks_of_network_servers_become_readings(tmp_path):
     async with api_of(tmp_path) as api, api.connect("boss") as boss:
         stream = await boss.subscribe()
         join = {"end_device_ids": THINGS_STACK["end_device_ids"], "join_accept": {}}
-        await api.post("things-stack", join, 204, user="network")
+        await api.post("things-stack/join", join, 204, user="network")
         await api.post("chirpstack?event=status", CHIRPSTACK, 204, user="network")
         assert await api.post("things-stack", THINGS_STACK, user="network") == {"published": 1}
         await api.post("chirpstack?event=up", CHIRPSTACK, user="network")

@@ -3,14 +3,18 @@
 import asyncio
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
+import yaml
 
+from actors.storage.users_file import write_users
 from actors.web.api import receiving
 from tests.http.site import OTHER_SECRET, api_of, set_users
 from tests.live.test_mqtt_node import NODE
 from tests.unit.conversation import conversation
+from tests.unit.users.test_tokens import ISSUER, keys, public, token
 
 OUTPUT = {"path": "output", "all": True}
 ROLES = {"boss": {"publish": "all", "receive": "all", "past": "1d"}, "viewer": {"receive": "n >= 0"}}
@@ -82,6 +86,67 @@ async def test_a_stream_ends_with_its_login_and_a_ticket_with_its_stream(tmp_pat
         await api.get("events", 401, ticket=ticket)
         monkeypatch.setattr(receiving, "TICKET_S", 0)
         await api.get("events", 401, ticket=(await api.post("tickets", b"", user="boss"))["ticket"])
+
+
+@conversation
+async def test_a_stream_continues_while_its_connection_point_is_replaced(tmp_path):
+    async with api_of(tmp_path) as api, api.events(filter="exists n") as stream:
+
+        async def scale():
+            await api.broker.admin.scale(connection_points=2)
+            await api.broker.admin.replace("connection_point", 0)
+
+        scaling, count = asyncio.create_task(scale()), 0
+        while not scaling.done():
+            await api.post("publish", {"n": count})
+            count += 1
+        await scaling
+        await api.post("publish", {"n": count})
+        for n in range(count + 1):
+            name, data = await stream.next()
+            assert (name, data.get("attributes")) == ("message", {"n": n}), data
+
+
+@conversation
+async def test_a_stream_with_since_in_its_filter_resumes(tmp_path):
+    async with api_of(tmp_path, output=OUTPUT) as api:
+        await api.post("publish", {"n": 0})
+        async with api.events(last_id=str(time.time()), filter="exists n since 1h before now") as stream:
+            assert await stream.values("n", 1) == [0]
+            assert await stream.next() == ("end", {})
+
+
+@conversation
+async def test_an_idle_stream_advances_its_id_and_ends_with_its_caller(tmp_path, monkeypatch):
+    async with api_of(tmp_path, web={"viewers_per_address": 1}) as api:
+        monkeypatch.setattr(receiving, "POLL_S", 0.01)
+        monkeypatch.setattr(receiving, "HEARTBEAT_S", 3600)
+        async with api.events() as abandoned:
+            abandoned.response.close()
+        monkeypatch.setattr(receiving, "HEARTBEAT_S", 0.01)
+        while (response := await api.http.get("/v1/events")).status == 429:
+            await response.read()
+        async with response:
+            blocks = [await response.content.readuntil(b"\n\n") for _ in range(3)]
+        first, _, last = (float(one.partition(b"id: ")[2]) for one in blocks)
+        assert last > first
+
+
+@conversation
+async def test_a_bearer_token_publishes_and_subscribes(tmp_path):
+    (tmp_path / "jwks.json").write_text(keys(public("ES", "ES256", kid="one")))
+    tokens = {"issuer": ISSUER, "audience": "kittiwake", "keys": "jwks.json"}
+    write_users(tmp_path / "users.yaml", yaml.safe_dump({"roles": ROLES, "users": {}, "tokens": tokens}))
+
+    def bearer(role, left_s=600):
+        return {"Authorization": f"Bearer {token(role=role, iat=None, exp=int(time.time()) + left_s)}"}
+
+    async with api_of(tmp_path) as api:
+        await api.post("publish?valid_for=1h", [{"n": -1}, {"n": 1}], headers=bearer("boss"))
+        await api.post("publish", {"n": 2}, 403, headers=bearer("viewer"))
+        await api.post("publish", {"n": 3}, 401, headers=bearer("boss", -600))
+        found = await api.request("GET", "latest", headers=bearer("viewer"))
+        assert [one["attributes"] for one in found["readings"]] == [{"n": 1}]
 
 
 @pytest.mark.skipif(not EVENT_SOURCE.exists(), reason="eventsource: run .ci/node-clients")

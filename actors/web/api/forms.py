@@ -64,6 +64,7 @@ class EventsParameters(Parameters):
     initial: Annotated[Literal["none", "valid"], Meta(description="`valid` begins with the retained readings.")] = (
         "none"
     )
+    wakes: Annotated[bool, Meta(description="Whether the stream wakes sleeping sources.")] = True
     ticket: Annotated[str, Meta(description="A ticket from `POST /v1/tickets`, in place of a login.")] = ""
 
 

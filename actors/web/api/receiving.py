@@ -1,7 +1,8 @@
 """The routes that subscribe: `/v1/latest`, and the server-sent events of `/v1/events`.
 
-Each request has its own client, which never reconnects: a reconnect would leave a gap that the caller cannot see. The
-stream ends instead, and the caller's `Last-Event-ID` resumes it from the stored past.
+Each request has its own client. It migrates when the cluster scales in, but does not reconnect after a failure, which
+would leave a gap that the caller cannot see. The stream ends instead, and the caller's `Last-Event-ID` resumes it from
+the stored past.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -34,9 +35,12 @@ from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import WebSettings
 from cluster.errors import KittiwakeError, RefusedError
+from cluster.past import NOW, Past, moment_at, past_of, split_past, with_past
 
 HEARTBEAT_S = 15.0
-"""Interval of the comments that keep proxies from closing an idle stream, and of the checks of its login."""
+"""Interval of the writes that keep proxies from closing an idle stream, and of the checks of its login."""
+POLL_S = 1.0
+"""How soon an idle stream notices that its caller has disconnected, and stops counting against `web.viewers`."""
 WRITE_S = 60.0
 """A stream is closed if its caller reads nothing for this long."""
 LATEST_S = 60.0
@@ -122,14 +126,18 @@ class Receiving:
         response = web.StreamResponse(headers=headers)
         async with self._client_of(caller, given.ticket) as client:
             opened_s = time.time()
-            stream, gap = await _subscribe(client, given, resumed)
+            text, past = split_past(given.filter)
+            if past is not None and given.since is not None:
+                raise HttpError(400, "parameter", "give since in the filter or as a parameter, not both")
+            past = past or past_of(given.since)
+            stream, gap = await _subscribe(client, text, past, given, resumed)
             await response.prepare(request)
             # An id before the first event lets a caller resume who has received nothing yet.
-            start = b"id: %.3f\n" % opened_s if gap or (resumed is None and given.since is None) else b""
+            start = b"id: %.3f\n" % opened_s if gap or (resumed is None and past is None) else b""
             try:
                 try:
                     await _write(response, b"retry: 1000\n" + start + b"\n" + gap)
-                    await self._forward(stream, response, caller)
+                    await self._forward(stream, request, response, caller)
                     await _write(response, _event("end", {}))
                 except KittiwakeError as error:
                     await _write(response, _event("failure", Problem(str(error), error.code)))
@@ -138,20 +146,26 @@ class Receiving:
                     request.transport.abort()
         return response
 
-    async def _forward(self, stream: Subscription, response: web.StreamResponse, caller: Caller) -> None:
+    async def _forward(
+        self, stream: Subscription, request: web.Request, response: web.StreamResponse, caller: Caller
+    ) -> None:
         """Write the notifications as events until the subscription ends."""
         loop = asyncio.get_running_loop()
         while True:
-            with contextlib.suppress(TimeoutError):
-                due_s = loop.time() + HEARTBEAT_S
-                while loop.time() < due_s:
-                    async with asyncio.timeout_at(due_s):
+            due_s, is_idle = loop.time() + HEARTBEAT_S, stream._is_live
+            while loop.time() < due_s:
+                if request.transport is None:
+                    raise ConnectionResetError("the caller has disconnected")
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout_at(min(due_s, loop.time() + POLL_S)):
                         batch = await stream.take(256)
                     if not batch:
                         return
+                    is_idle = False
                     await _write(response, b"".join(map(_notification_event, batch)))
             await self._logins.check(caller.request)
-            await _write(response, b":\n\n")
+            # Without a new id, a quiet stream would resume from a time beyond the role's `past`, or the retention.
+            await _write(response, b"id: %.3f\n\n" % (time.time() - HEARTBEAT_S) if is_idle else b":\n\n")
 
     @contextlib.asynccontextmanager
     async def _client_of(self, caller: Caller, ticket_name: str = "") -> AsyncIterator[Client]:
@@ -165,7 +179,7 @@ class Receiving:
         ticket.streams += 1
         try:
             async with self._connect(
-                **caller.client_options(f"http-{secrets.token_hex(4)}"), reconnect=False
+                **caller.client_options(f"http-{secrets.token_hex(4)}"), reconnect="migrate"
             ) as client:
                 yield client
         finally:
@@ -177,25 +191,29 @@ class Receiving:
             ticket.ends_s = time.monotonic() + TICKET_S
 
 
-async def _subscribe(client: Client, given: EventsParameters, resumed: datetime | None) -> tuple[Subscription, bytes]:
+async def _subscribe(
+    client: Client, text: str, past: Past | None, given: EventsParameters, resumed: str | None
+) -> tuple[Subscription, bytes]:
     """Open a stream's subscription. Also return a `gap` event if the stream cannot resume where it had stopped."""
+    subscribe = partial(client.subscribe, policy="disconnect", wakes=given.wakes)
     gap = b""
     if resumed is not None:
         try:
-            if has_rule(given.filter):
+            if has_rule(text):
                 raise RefusedError("the rule has restarted without its state", code="restarted")
             if given.initial == "valid":
                 raise RefusedError("the stream begins again with the retained readings", code="initial")
-            return await client.subscribe(given.filter, policy="disconnect", since=resumed), b""
+            return await subscribe(with_past(text, (past or Past(resumed))._replace(since=resumed))), b""
         except RefusedError as error:
             gap = _event("gap", Problem(f"events since the last one may be missing: {error}", error.code))
-    since = given.since if resumed is None else None
-    return await client.subscribe(given.filter, policy="disconnect", initial=given.initial, since=since), gap
+        if past is not None and not past.is_warm:
+            past = past._replace(since=NOW) if past.before else None  # the caller has already received that past
+    return await subscribe(with_past(text, past), initial=given.initial), gap
 
 
-def _resume_time(last_id: str) -> datetime | None:
+def _resume_time(last_id: str) -> str | None:
     try:
-        return datetime.fromtimestamp(float(last_id) - OVERLAP_S, UTC) if last_id else None
+        return moment_at(round((float(last_id) - OVERLAP_S) * 1e6)) if last_id else None
     except (ValueError, OverflowError, OSError):
         raise HttpError(400, "parameter", "Last-Event-ID is not the id of an event") from None
 

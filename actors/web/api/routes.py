@@ -126,7 +126,10 @@ def install(app: web.Application, site: Site) -> None:
     routes = web.Application(middlewares=[_as_problem])
     routes.router.add_get("/openapi.json", describe)
     for route in ROUTES:
-        resource = routes.router.add_resource(route.path.removeprefix("/v1").replace("{topic}", r"{topic:[\s\S]+}"))
+        path = route.path.removeprefix("/v1").replace("{topic}", r"{topic:[\s\S]+}")
+        if route.name == "things_stack":
+            path += "{event_path:(?:/.*)?}"  # a webhook appends the path that is configured for each event type
+        resource = routes.router.add_resource(path)
         resource.add_route(route.method, api.handler(route))
         resource.add_route("OPTIONS", partial(_preflight, route.method))
     routes.cleanup_ctx.append(api.running)
