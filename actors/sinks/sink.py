@@ -17,7 +17,7 @@ from actors.web.connecting import internal_client, local_client
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.config import Config
-from cluster.config.sinks import SESSION_PREFIX, Sink
+from cluster.config.sinks import SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.errors import ConfigError, KittiwakeError, RefusedError, SessionError
 from cluster.past import NOW, Past, split_past, with_past
 from cluster.users.names import INTERNAL_USER, prefix_of
@@ -26,8 +26,6 @@ WINDOWS = {"webhook": 256, "apprise": 16, "postgres": 8192, "kafka": 4096}
 """The receive window for each kind of destination. For those that write batches, it is two batches."""
 RESTART_S_MAX = 60.0
 """The longest delay before a failed sink starts again. Frequent refused logins would lock its user out."""
-SESSION_VARIABLE = "sink_session"
-"""The context variable with a random id of the durable session. The broker's own session numbers can repeat."""
 
 log = logging.getLogger("kittiwake")
 

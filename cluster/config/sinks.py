@@ -13,6 +13,8 @@ from cluster.config.base import Settings
 
 SESSION_PREFIX = "_sink/"
 """A sink's client id is `USER/_sink/NAME`."""
+SESSION_VARIABLE = "sink_session"
+"""The context variable that marks a sink's durable session. It is a random id, because session numbers can repeat."""
 SINKS_MAX = 100
 DESTINATIONS = ("webhook", "apprise", "postgres", "kafka")
 
