@@ -33,14 +33,16 @@ class MapView:
         settings = site.config.web
         self._viewers: Counter[str] = Counter() if first is None else first._viewers
         self._waiting: Counter[str] = Counter() if first is None else first._waiting
-        self._constant: dict[str, Handler] = _constant_routes(about) if first is None else first._constant
+        self.constant: dict[str, Handler] = _constant_routes(about) if first is None else first.constant
+        """The routes whose responses are the same for all users."""
         portal = Portal(settings, about.quantities, about.hours_needed, self._viewers)
         self._history = history_of(site, visitor)
         self._sockets = VisitorSockets(site, visitor, portal, self._history.recent)
+        self._history.filled = self._sockets.feed.history_filled.set
         self._conditions = ConditionAlarms(site, visitor, about.quantities)
         charts = ChartRoutes(self._history, self._waiting)
         self.routes: dict[str, Handler] = {
-            **self._constant,
+            **self.constant,
             "/live": self._sockets.serve,
             "/alarms": Alarms(portal).serve,
             "/conditions": self._conditions.serve,

@@ -182,7 +182,8 @@ class ConditionAlarms:
                 async with await client.subscribe(text, since=since, before="now", partial=True, wakes=False) as past:
                     while notifications := await past.take():
                         await self._add(notifications, ActiveAlarms())
-                if period_s == PERIOD_S and self._site.config.output.all:
+                output = self._site.config.output
+                if output.all and min(period_s + MARGIN_S, output.retention_age_s or PERIOD_S) >= PERIOD_S:
                     self._past = "complete"
                     return
             self._past = "partial"

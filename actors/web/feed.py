@@ -56,6 +56,8 @@ class Feed:
         self._client: Client | None = None
         self._sources: tuple[Client, Sources] | None = None
         self._pictures_changed = asyncio.Event()
+        self.history_filled = asyncio.Event()
+        """Set this to load the stored readings again, after the history has caught up."""
         self._fills: dict[str, asyncio.Task[None]] = {}
         self._incomplete: set[str] = set()
         """Measured quantities (such as NO2) for which recent readings may have been missed."""
@@ -91,6 +93,7 @@ class Feed:
         """
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._fill_gaps())
+            self._tasks.create_task(self._fill_again())
             changes = self._visitor.changes()
             await anext(changes)
             while True:
@@ -206,6 +209,15 @@ class Feed:
             await asyncio.sleep(HISTORY_LAG_S)
             idle = {one.quantity for one in self._portal.pictures if not self._portal.city[one.quantity].is_live}
             for quantity in incomplete | idle:
+                await asyncio.wait([self._filling(quantity)])
+
+    async def _fill_again(self) -> None:
+        """Add the stations that only the history knows, such as silent ones, once it has been built."""
+        while await self.history_filled.wait():
+            self.history_filled.clear()
+            for quantity in self._portal.city:
+                if quantity in self._fills:
+                    await asyncio.wait([self._fills[quantity]])  # it may have read the incomplete history
                 await asyncio.wait([self._filling(quantity)])
 
     def _filling(self, quantity: str) -> asyncio.Task[None]:

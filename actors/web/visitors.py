@@ -25,7 +25,7 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated
 
 import msgspec
-from aiohttp import web
+from aiohttp import WSCloseCode, web
 from msgspec import Meta
 
 from actors.web.about import About
@@ -183,6 +183,10 @@ class _Visitors:
             if self._settings.login == "required":
                 raise _refusal(web.HTTPForbidden, "this page needs a login", "login")
             return await self.public.routes[request.path](request)
+        if request.path in self.public.constant:
+            return await self.public.constant[request.path](request)
+        if not self._has_space_for(session):
+            return await _turn_away(request, f"the page has its limit of {VIEWS_MAX} logged-in users")
         with self._view_of(session) as own:
             watching = asyncio.create_task(self._disconnect_at_change(request, _view_id(session), own))
             try:
@@ -207,6 +211,15 @@ class _Visitors:
         if request.transport is not None:
             request.transport.abort()
 
+    def _has_space_for(self, session: Session) -> bool:
+        """Return whether the session's user has a view or may open one. At the limit, an idle view is closed for it."""
+        if (session.user, session.login.guest) in self._views or len(self._views) < VIEWS_MAX:
+            return True
+        idle = [key for key, one in self._views.items() if not one.requests]
+        if idle:
+            self._views.pop(min(idle, key=lambda key: self._views[key].used_s)).task.cancel()
+        return bool(idle)
+
     @contextlib.contextmanager
     def _view_of(self, session: Session) -> Iterator[_UserView]:
         key = session.user, session.login.guest
@@ -220,12 +233,6 @@ class _Visitors:
             own.used_s = time.monotonic()
 
     def _open_view(self, user: str, guest: GuestLogin | None) -> _UserView:
-        if len(self._views) >= VIEWS_MAX:
-            idle = [key for key, one in self._views.items() if not one.requests]
-            if not idle:
-                raise _refusal(web.HTTPServiceUnavailable, f"the page has its limit of {VIEWS_MAX} users", "limit")
-            self._views.pop(min(idle, key=lambda key: self._views[key].used_s)).task.cancel()
-
         async def password() -> str:
             return own.password
 
@@ -239,14 +246,28 @@ class _Visitors:
 
     async def _index_for_absent_users(self) -> None:
         """Keep the histories of listed users complete between their visits. Users who never came have none."""
+        await asyncio.sleep(IDLE_S)
         while True:
-            await asyncio.sleep(ABSENT_S)
-            await self._users.gate()
+            gate, visitors = await self._users.gate(), {}
             async for user in in_turns(self._users.names):
-                visitor = Visitor(self._users, user, is_logged_in=True)
+                permission = gate.permission(user, None, MAP_CLIENT)
+                if permission is not None and permission.past_us and permission.receive_form:
+                    visitors[permission.receives] = Visitor(self._users, user, is_logged_in=True)
+            async for visitor in in_turns(visitors.values()):
                 with contextlib.closing(history_of(self._site, visitor)) as history:
                     if await history.exists():
                         await history.update()
+            await asyncio.sleep(ABSENT_S)
+
+
+async def _turn_away(request: web.Request, reason: str) -> web.StreamResponse:
+    """Refuse a request at a limit. A browser can read the reason for a WebSocket only from its close frame."""
+    websocket = web.WebSocketResponse(timeout=WATCH_S)
+    if not websocket.can_prepare(request):
+        raise _refusal(web.HTTPServiceUnavailable, reason, "limit")
+    await websocket.prepare(request)
+    await websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
+    return websocket
 
 
 def _refuse_anonymous(login: LoggedIn) -> None:

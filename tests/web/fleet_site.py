@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from actors.storage.users_file import write_users
-from actors.web import conditions, users, visitors
+from actors.web import conditions, feed, users, visitors
 from actors.web.history import follower
 from actors.web.site import Site
 from cluster.client import connect
@@ -27,15 +27,15 @@ WARM = "temp is number then when temp > 8 per customer, truck"
 QUICK = [
     *((users, "REFUSAL_S", 0), (users, "POLL_S", 0.02), (users, "USERS_LAG_S", 1.2), (follower, "POLL_S", 0.05)),
     *((visitors, "USERS_AGE_S", 0), (visitors, "WATCH_S", 0.02), (conditions, "FRESH_S", 0)),
-    (conditions, "RENEW_MIN_S", 0.05),
+    *((conditions, "RENEW_MIN_S", 0.05), (feed, "REFUSED_RETRY_S", 0.5)),
 ]
 
 
-def set_users(folder, roles=(), **changes):
+def set_users(folder, roles=(), sections=(), **changes):
     """Write the users, whose secrets are their names backwards. `changes` updates a user's entry."""
     listed = {name: {"role": role, "secrets": [str(stored_secret(name[::-1]))]} for name, role in USERS.items()}
     listed |= {name: listed.get(name, {}) | entry for name, entry in changes.items()}
-    write_users(folder / "users.yaml", json.dumps({"roles": ROLES | dict(roles), "users": listed}))
+    write_users(folder / "users.yaml", json.dumps({"roles": ROLES | dict(roles), "users": listed, **dict(sections)}))
 
 
 def truck(name, temp, **others):

@@ -60,7 +60,7 @@ async def test_the_first_view_is_small_stays_on_its_host_and_no_screen_has_an_ac
         assert await accessibility_findings(page) == []
 
         await page.get_by_role("button", name="Alarms").click()
-        await expect(page.locator(".alarms li").first).to_contain_text("rose above the limit · 3 Jan, 08:00")
+        await expect(page.locator(".alarms li").first).to_contain_text("rose above the limit · 3 Jan, 07:00–08:00")
         assert await accessibility_findings(page) == []
 
         await page.set_viewport_size({"width": 320, "height": 640})

@@ -1,8 +1,9 @@
 """The map's login, against a real broker: each visitor gets its own readings, history, sources and alarms."""
 
+import asyncio
+import json
 import time
 
-import aiohttp
 import pytest
 from playwright.async_api import expect
 
@@ -11,8 +12,10 @@ from actors.web.history import index
 from actors.web.history.index import HOUR_MS, NewReadings, Point
 from cluster.users.secrets import stored_secret
 from tests.live.processes import eventually
+from tests.unit.users import test_tokens as tokens
 from tests.web.browser import accessibility_findings, opened
 from tests.web.fleet_site import ROLES, WARM, fleet_of, json_when, set_users, truck
+from tests.web.test_history import write
 from tests.web.test_server import asking, frame_with, refusal, stations_become
 
 STORED = {"output": {"path": "output", "all": True, "segment_age_s": 0.05}}
@@ -50,6 +53,13 @@ async def test_each_visitor_sees_its_own_on_the_map_in_history_downloads_and_sou
                 assert (answer.headers["Cache-Control"] == "no-store") == (user is not None)
 
 
+async def test_the_first_login_shows_a_truck_that_only_the_history_knows(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.web.feed.HISTORY_LAG_S", 3600)
+    write(tmp_path, [truck("acme-1", 5), truck("bolt-2", 5)])
+    async with fleet_of(tmp_path, STORED) as fleet, await asking(await fleet.visitor("acme"), "temp") as websocket:
+        await asyncio.wait_for(stations_become(websocket, {"acme-1"}), 20)
+
+
 async def test_a_required_login_guards_every_route_and_bad_logins_get_a_reason(tmp_path):
     async with fleet_of(tmp_path, login="required") as fleet:
         set_users(tmp_path, open={"role": "operator", "anonymous": "any-name"}, bolt={"listeners": ["mqtt"]})
@@ -69,6 +79,20 @@ async def test_a_required_login_guards_every_route_and_bad_logins_get_a_reason(t
         assert (await http.post("/cluster/status")).status == 401
         await http.delete("/login")
         assert (await http.get("/about", headers={"Cookie": cookie.split(";")[0]})).status == 403
+
+
+async def test_two_tokens_of_one_subject_each_get_their_own_role(tmp_path):
+    async with fleet_of(tmp_path) as fleet:
+        (tmp_path / "keys.json").write_text(json.dumps({"keys": [tokens.public("ES", "ES256", kid="one")]}))
+        section = {"issuer": tokens.CLAIMS["iss"], "audience": tokens.CLAIMS["aud"], "keys": "keys.json"}
+        set_users(tmp_path, sections={"tokens": section})
+        await fleet.boss.publish_many([truck("dora-1", 5), truck("city-2", 5)], valid_for=600)
+        for role, own in (("customer", "dora-1"), ("public", "city-2")):
+            now, http = int(time.time()), await fleet.visitor()
+            token = tokens.token(sub="dora", role=role, iat=now, nbf=now, exp=now + 600)
+            assert (await http.post("/login", json={"user": "any", "password": token})).status == 200
+            async with await asking(http, "temp") as websocket:
+                await stations_become(websocket, {own})
 
 
 async def test_a_page_without_a_login_refuses_one(tmp_path):
@@ -135,8 +159,8 @@ async def test_views_share_the_limits_close_when_idle_and_their_history_goes_on(
         async with await asking(acme, "temp") as websocket:
             await frame_with(websocket, "all")
             await json_when(acme, chart("acme-1"), lambda found: found["values"])
-            with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
-                await bolt.ws_connect("/live")
+            assert "limit of 1 logged-in users" in await refusal(await bolt.ws_connect("/live"))
+            assert [(await bolt.get(path)).status for path in ("/about", "/conditions")] == [200, 503]
             monkeypatch.setattr(visitors, "VIEWS_MAX", 2)
             assert "limit of 1 viewers" in await refusal(await bolt.ws_connect("/live"))
         while (await fleet.broker.admin.status())["sessions"] > 1:

@@ -70,6 +70,8 @@ class History:
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
         """Whether the index of past readings is still catching up with the cluster's output log."""
+        self.filled: Callable[[], None] = lambda: None
+        """Called when the index has caught up after it was filling."""
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self._visitor = visitor or Visitor(KnownUsers(config), config.web.user)
@@ -159,7 +161,9 @@ class History:
                     raise
                 self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
             self.filling = True
-        self.filling = False
+        if self.filling:
+            self.filling = False
+            self.filled()
 
     def close(self) -> None:
         self._reader.shutdown(cancel_futures=True)

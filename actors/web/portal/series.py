@@ -57,7 +57,10 @@ class StationRow(NamedTuple):
 
 
 class Crossing(NamedTuple):
-    """The moment when a station's mean rose above a limit (`entered`), or fell back to or below it."""
+    """The hour in which a station's mean rose above a limit (`entered`), or fell back to or below it.
+
+    `time_s` is the end of that hour, even if the hour is still running.
+    """
 
     time_s: float
     station: str
@@ -144,7 +147,7 @@ class StationSeries:
         for number in range(last - ALARM_HOURS, last + 1):
             if number in self._hours and (mean := self._mean(number, hours, needed)) is not None:
                 if was_above is not None and was_above != (mean > limit):
-                    yield Crossing(self._hours[number].last_s, self.name, mean > limit, mean)
+                    yield Crossing(number * HOUR_S, self.name, mean > limit, mean)
                 was_above = mean > limit
 
     def _mean(self, last: int, hours: int, needed: HoursNeeded) -> float | None:

@@ -26,7 +26,7 @@ export function alarmList({ picture, quantity, limit }, redraw) {
         <span class="arrow ${entered ? "up bad" : "muted"}"></span>
         <span class="cut">
           <bdi class="cut">${station}</bdi>
-          <span class="muted">${say(entered ? "alarms.entered" : "alarms.left")} · ${timeText(time, "short")}</span>
+          <span class="muted">${say(entered ? "alarms.entered" : "alarms.left")} · ${timeText(time - 3600, "short")}–${timeText(time, "time")}</span>
         </span>
         <span class="pill level-${levelOf(value, limit)}">${rounded(value, limit.value)}</span>
       </li>`,

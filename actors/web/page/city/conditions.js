@@ -39,7 +39,7 @@ export function conditionAlarms(crossings, choose, redraw) {
     ${!stale && state === "loading" ? html`<p class="muted">${say("loading")}</p>` : ""}
     ${active.length || (!stale && state === "live") ? list("active", active, active_count) : ""}
     ${ended.length ? list("ended", ended, ended_count) : ""}
-    ${past === "partial" && active.length + ended.length ? html`<p class="muted">${say("conditions.partial")}</p>` : ""}
+    ${past !== "complete" && active.length + ended.length ? html`<p class="muted">${say("conditions.partial")}</p>` : ""}
     <h3>${say("conditions.crossings")}</h3>
     ${crossings}
   </div>`;

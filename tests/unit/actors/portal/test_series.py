@@ -76,6 +76,14 @@ def test_a_value_at_the_limit_is_not_above_it():
     assert list(series.crossings(40, 1, NEEDED, 40 * 3600)) == []
 
 
+def test_the_time_of_a_crossing_does_not_move_with_later_readings():
+    stations = Stations(NEEDED)
+    stations.fill("a", [at(1, 10), at(1.25, 90)])
+    for hour in (1.5, 1.75):
+        stations.fill("a", [at(hour, 90)])
+        assert list(stations.series["a"].crossings(40, 1, NEEDED, hour * 3600)) == [(2 * 3600, "a", True, 90)]
+
+
 def test_one_station_too_many_displaces_the_one_heard_longest_ago(monkeypatch):
     monkeypatch.setattr(module, "STATIONS_MAX", 2)
     stations = Stations(NEEDED)
