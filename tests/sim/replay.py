@@ -503,14 +503,7 @@ def publishers_move_during_a_cut(seed):
 
 def publisher_stays_away(seed):
     """A crash loses the notifications of stored rows. Their publishers stay away, so only the output has them."""
-    world = World(seed, connection_points=2, exit_points=1)
-    world.has_store, points = False, [Peer(CONNECTION_POINT, slot) for slot in (0, 1)]
-    for client in world.clients:
-        while client.wire is None or client.wire.peer != points[client in world.publishers]:
-            client.lose(client.wire)
-            world.heal(lambda: len(world.assembly.serving) == 2)
-            client.connect()
-    world.start()
+    world, points = _apart(seed)
     world.subscribe()
     world.wait(10)
     world.slow_lanes = {lane := (Peer(EXIT_POINT, 0), points[0])}
@@ -526,13 +519,47 @@ def publisher_stays_away(seed):
     world.finish()
 
 
+def interrupted_at_the_start(seed):
+    """Publications from before `since now` are in flight at the cut, and the backlog is lost after the first."""
+    world, points = _apart(seed)
+    world.wait(3)
+    cut = points[0], Peer(EXIT_POINT, 0)
+    world.slow_lanes = {cut, *product(points[1:], [peer for peer in world.assembly.roles if peer.layer == LAYERS[1]])}
+    world.publish(6)
+    world.wait(1)
+    world.late[2].subscribe()
+    world.wait(3)
+    world.slow_lanes = {cut}
+    world.wait(0)
+    world.slow_lanes = set()
+    ((_, _, replay),) = world.replays()
+    while not replay.marks and world.step():
+        pass
+    replay.interrupt()
+    world.publish(2)
+    world.finish()
+
+
+def _apart(seed):
+    """Return a started world with the subscribers at one connection point and the publishers at another."""
+    world = World(seed, connection_points=2, exit_points=1)
+    world.has_store, points = False, [Peer(CONNECTION_POINT, slot) for slot in (0, 1)]
+    for client in world.clients:
+        while client.wire is None or client.wire.peer != points[client in world.publishers]:
+            client.lose(client.wire)
+            world.heal(lambda: len(world.assembly.serving) == 2)
+            client.connect()
+    world.start()
+    return world, points
+
+
 SCHEDULES = {
     "cut-without-barrier": results_lag,
     "cut-before-release": matcher_lags,
     "cut-survives-view-change": publishers_move_during_a_cut,
     "recovery-ignored": publisher_stays_away,
 }
-"""The schedules, each under the mutant that it catches."""
+"""The schedules that catch a mutant, by its name."""
 
 # Mutants
 

@@ -234,6 +234,10 @@ class Replays:
             if replay.backlog is None:
                 continue
             own = chunk.with_hits(numbers == number)
+            if replay.is_cutting and not replay.cursor.is_caught_up:
+                # These may be below the first cut, where a read would skip those that were accepted before `since`.
+                is_recent = np.array([run[2] >= replay.cursor.since_us for run in own.runs], np.bool_)
+                own = own.select(np.flatnonzero(is_recent[columns.u32(own.run)]))
             if not len(own):
                 continue
             self._ready[replay] = None
@@ -503,4 +507,10 @@ def _is_home(session: Session) -> bool:
 
 
 def _at_cut(cursor: Cursor, end: Offsets, time_us: int) -> Checkpoint:
-    return Checkpoint(replace(cursor, offsets=end, time_us=max(time_us, cursor.since_us), is_caught_up=True), True)
+    """Return the checkpoint at a cut.
+
+    Beyond a cut, `since` no longer applies, as it does not to live notifications. Otherwise a subscription that falls
+    back would skip a publication that was in flight when it opened, after it has delivered the preceding one.
+    """
+    time_us = max(time_us, cursor.since_us)
+    return Checkpoint(replace(cursor, since_us=0, offsets=end, time_us=time_us, is_caught_up=True), True)
