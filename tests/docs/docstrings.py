@@ -52,7 +52,7 @@ def definition(item):
 
 def own_bases(kind):
     """Return a class and those of its base classes that belong to this project."""
-    return [base for base in kind.__mro__ if base.__module__.partition(".")[0] in {"cluster", "autoscaler"}]
+    return [base for base in kind.__mro__ if base.__module__.partition(".")[0] in {"cluster", "autoscaler", "actors"}]
 
 
 def described(kind) -> tuple[str, dict[str, str]]:

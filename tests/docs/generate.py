@@ -166,7 +166,8 @@ def wire_protocol():
     yield "## Nested structures"
     yield "These structures are encoded as arrays without a tag."
     for kind in nested:
-        yield from _frame(kind)
+        if not issubclass(kind, frames.Frame):
+            yield from _frame(kind)
 
 
 def _signature(node):
@@ -245,6 +246,7 @@ TOPICS = {
         Topic("conditions", "Conditions", "kittiwake condition"),
         Topic("sinks", "Sinks and dead letters", "kittiwake (sink|dead-letters)"),
         Topic("diagnosis", "Diagnosing filters", "kittiwake (check|why|busiest)"),
+        Topic("analyse-limits", "Analyses of limit values", "kittiwake analyse (exceedances|report)"),
         Topic("analyse", "Analyses", "kittiwake analyse"),
         Topic("output", "Matched output", "kittiwake output"),
     ),
@@ -273,9 +275,10 @@ TOPICS = {
     ),
     "reference/wire-protocol.md": (
         Topic("client", "Client frames", f"Frames sent by the client|{_other_frames(frames.ClientFrame)}"),
+        Topic("notifications", "Broker frames that deliver", r"Notify\w*|Dropped|Skipped"),
         Topic("broker", "Broker frames", f"Frames sent by the broker|{_other_frames(frames.ServerFrame)}"),
         Topic("sources", "Frames for sources, in both directions", SOURCE_FRAMES),
-        Topic("structures", "Structures within frames", "Nested structures"),
+        Topic("structures", "Structures within frames", "Nested structures|ListedSource|DefinedCondition"),
     ),
 }
 
