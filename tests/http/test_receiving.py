@@ -51,6 +51,8 @@ async def test_a_bad_subscription_gets_a_status_before_the_stream_begins(tmp_pat
         await api.request("GET", "events", 400, "boss", headers={"Last-Event-ID": "nan"})
         async with api.events("boss"):
             await api.get("latest", 429, "boss")
+            async with api.events("boss", "17.5") as resuming:  # an EventSource would give up after status 429
+                assert ((await resuming.next())[0], resuming.last_id) == ("failure", "17.5")
 
 
 @conversation

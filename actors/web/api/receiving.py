@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import secrets
 import time
 from collections import Counter
@@ -50,6 +51,7 @@ TICKET_S = 60
 TICKETS_MAX = 100
 """Maximum number of unused tickets of one user. Beyond it, the oldest expires."""
 
+_STREAM_HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 _encode = msgspec.json.Encoder().encode
 
 
@@ -121,9 +123,8 @@ class Receiving:
     async def events(
         self, request: web.Request, caller: Caller, given: EventsParameters, _: bytes
     ) -> web.StreamResponse:
-        resumed = _resume_time(request.headers.get("Last-Event-ID", ""))
-        headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-        response = web.StreamResponse(headers=headers)
+        last_id = request.headers.get("Last-Event-ID", "")
+        resumed, response = _resume_time(last_id), web.StreamResponse(headers=_STREAM_HEADERS)
         async with self._client_of(caller, given.ticket) as client:
             opened_s = time.time()
             text, past = split_past(given.filter)
@@ -133,7 +134,7 @@ class Receiving:
             stream, gap = await _subscribe(client, text, past, given, resumed)
             await response.prepare(request)
             # An id before the first event lets a caller resume who has received nothing yet.
-            start = b"id: %.3f\n" % opened_s if gap or (resumed is None and past is None) else b""
+            start = b"id: %.3f\n" % opened_s if gap or (resumed is None and past is None) else _id_line(last_id)
             try:
                 try:
                     await _write(response, b"retry: 1000\n" + start + b"\n" + gap)
@@ -209,6 +210,17 @@ async def _subscribe(
         if past is not None and not past.is_warm:
             past = past._replace(since=NOW) if past.before else None  # the caller has already received that past
     return await subscribe(with_past(text, past), initial=given.initial), gap
+
+
+def failed_stream(last_id: str, problem: Problem) -> web.Response:
+    """Report a temporary failure to a resuming caller. An `EventSource` never reconnects after an error status."""
+    body = b"retry: 3000\n" + _id_line(last_id) + _event("failure", problem)
+    return web.Response(body=body, headers=_STREAM_HEADERS)
+
+
+def _id_line(last_id: str) -> bytes:
+    """Repeat the caller's id, which an event without an id could otherwise reset."""
+    return f"id: {last_id}\n".encode() if re.fullmatch(r"[0-9.]+", last_id) else b""
 
 
 def _resume_time(last_id: str) -> str | None:

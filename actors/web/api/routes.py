@@ -21,7 +21,7 @@ from actors.web.api.forms import BODY_BYTES, HttpError, Problem
 from actors.web.api.logins import CHALLENGE, Caller, Logins
 from actors.web.api.openapi import EVENT_STREAM, Route, openapi_document
 from actors.web.api.publishing import Publishing
-from actors.web.api.receiving import Receiving
+from actors.web.api.receiving import Receiving, failed_stream
 from actors.web.guard import visitor_address
 from actors.web.site import Site
 from cluster.errors import ConnectionLostError, FilterNotPermittedError, KittiwakeError
@@ -217,18 +217,20 @@ async def _as_problem(request: web.Request, handler: Handler) -> web.StreamRespo
     try:
         return await handler(request)
     except HttpError as error:
-        return _json(error.status, error.problem)
+        status, problem = error.status, error.problem
     except KittiwakeError as error:
         code = "permission" if str(error).startswith(FilterNotPermittedError.PREFIX) else error.code
-        return _json(
-            _STATUS.get(code, 503 if isinstance(error, ConnectionLostError) else 422), Problem(str(error), code)
-        )
+        status = _STATUS.get(code, 503 if isinstance(error, ConnectionLostError) else 422)
+        problem = Problem(str(error), code)
     except web.HTTPMethodNotAllowed as error:
         response = _json(405, Problem(f"this route takes only {error.headers['Allow']}", "method"))
         response.headers["Allow"] = error.headers["Allow"]
         return response
     except web.HTTPNotFound:
         return _json(404, Problem("there is no such route; /v1/openapi.json lists them", "route"))
+    if status in (429, 503) and request.path == "/v1/events" and (last_id := request.headers.get("Last-Event-ID")):
+        return failed_stream(last_id, problem)
+    return _json(status, problem)
 
 
 def _json(status: int, document: object) -> web.Response:

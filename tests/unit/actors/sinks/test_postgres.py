@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from datetime import UTC, datetime
 
 import psycopg
@@ -104,3 +105,26 @@ def test_a_sink_survives_lost_connections_scaling_and_a_fresh_cluster(store_url,
 
     asyncio.run(scenario())
     assert stored(store_url) == list(range(2010))
+
+
+def test_a_sink_whose_session_has_ended_writes_the_next_session_once(tmp_path, store_url):
+    sinks = {"a": {"filter": "exists n", "postgres": {"url": store_url, "table": "r", "columns": {"n": "bigint"}}}}
+
+    async def scenario():
+        async with contextlib.AsyncExitStack() as stack:
+            async with edge_broker(tmp_path, sinks=sinks) as broker:
+                runner = await stack.enter_async_context(running(broker, "a"))
+                await publish(broker, numbered(5))
+                await until(lambda: runner.progress.delivered == 5)
+            for file in tmp_path.glob("*.db*"):
+                file.unlink()
+            async with edge_broker(tmp_path, sinks=sinks) as broker:
+                while not any(one["subscriptions"] for one in (await broker.admin.clients())["clients"]):
+                    await asyncio.sleep(0.01)
+                await publish(broker, numbered(5, 8))
+                await until(lambda: runner.progress.delivered == 8)
+                assert "session has ended" in runner.progress.error
+                await stack.aclose()
+
+    asyncio.run(scenario())
+    assert stored(store_url) == list(range(8))
