@@ -16,6 +16,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     launch.py      starts and stops a whole cluster (public)
     detached.py    starts, attaches to and stops a cluster that outlives `kittiwake up`
     edge/          a whole cluster in one process, without Ray
+    reloading.py   applies a changed configuration file to a running cluster
     commands/      the subcommands of `kittiwake`
     cluster_services.py  what the coordinator of a cluster with a store runs in place of `kittiwake up`
     web/           the web server for the live map and the console

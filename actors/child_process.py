@@ -53,6 +53,7 @@ class ChildProcess:
         self._pass_fds = pass_fds
         self._niceness = niceness
         self._started = asyncio.Event()
+        self._is_replaced = False
 
     @contextlib.asynccontextmanager
     async def run(self) -> AsyncIterator[None]:
@@ -64,6 +65,14 @@ class ChildProcess:
         finally:
             keeping.cancel()
             await asyncio.wait([keeping])
+
+    async def restart(self) -> None:
+        """End the current process, so that a new one reads `documents`."""
+        process = self.process
+        if process is not None and process.stdin is not None and process.returncode is None:
+            self._is_replaced = True
+            process.stdin.close()
+            await _wait_or_kill(process)
 
     def write(self, document: object) -> None:
         """Send a JSON line to the current process, if there is one."""
@@ -81,6 +90,9 @@ class ChildProcess:
             except OSError as error:
                 how = str(error)
                 self._started.set()
+            if self._is_replaced:
+                self._is_replaced = False
+                continue
             if time.monotonic() - begun_s > RESTART_S[1]:
                 pause_s = RESTART_S[0]
             await asyncio.sleep(pause_s)
@@ -101,11 +113,16 @@ class ChildProcess:
             return await process.wait()
         finally:
             process.stdin.close()
-            try:
-                await asyncio.wait_for(process.wait(), END_S)
-            except TimeoutError:
-                process.kill()
-                await process.wait()
+            await _wait_or_kill(process)
+
+
+async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
+    try:
+        await asyncio.wait_for(process.wait(), END_S)
+    except TimeoutError:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
 
 
 async def open_stdin() -> asyncio.StreamReader:

@@ -36,6 +36,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("up", "broker", "Start a cluster and keep it running."),
         CommandEntry("edge", "edge", "Run a broker in one process, for a gateway."),
         CommandEntry("link", "link", "Forward readings to another cluster or MQTT broker."),
+        CommandEntry("reload", "reload", "Apply a changed configuration without a restart."),
         CommandEntry("stop", "stop", "Stop a running cluster."),
         CommandEntry("status", "status", "Show the state of a running cluster."),
         CommandEntry("top", "top", "Watch a running cluster."),
@@ -49,7 +50,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("autoscaler", "autoscaler", "Inspect and control the autoscaler."),
         CommandEntry("policy", "policy", "Check a scaling policy."),
         CommandEntry("store", "store", "Move data to PostgreSQL, and print dead letters."),
-        CommandEntry("config", "config", "Show example settings, dashboards and a systemd unit."),
+        CommandEntry("config", "config", "Check a configuration, or show examples and a systemd unit."),
     ),
     "Security": (
         CommandEntry("user", "user", "Manage users and their roles."),

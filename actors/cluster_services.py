@@ -51,6 +51,7 @@ class ClusterServices:
         address: The coordinator's own host and port.
         environment: The `environment` section of the status document, which the tasks keep up to date.
         end: Stops the coordinator and the broker processes.
+        reloaded: Returns the configuration in effect, which is a new object after each reload.
     """
 
     def __init__(
@@ -61,7 +62,9 @@ class ClusterServices:
         address: tuple[str, int],
         environment: dict[str, Any],
         end: Callable[[], Awaitable[None]],
+        reloaded: Callable[[], Config] | None = None,
     ) -> None:
+        self._reloaded = reloaded or (lambda: config)
         self._config = config
         self._environment = environment
         self._end = end
@@ -195,14 +198,18 @@ class ClusterServices:
         from actors.web.child import web_child
         from actors.web.listening import USUAL_PORT
 
-        web = self._config.web
+        config = self._reloaded()
+        web = config.web
         try:
             # The web process of a dead coordinator on this machine may still have the port.
             await wait_for_port(web.host, USUAL_PORT if web.port is None else web.port, FACTS_S)
-            async with web_child(self._config, log.warning, self._run.host) as page:
+            async with web_child(config, log.warning, self._run.host) as page:
                 assert page is not None
-                self._environment["web"] = {"url": page.url, "machine": self._run.host}
-                await asyncio.Event().wait()
+                while True:
+                    self._environment["web"] = {"url": page.url, "machine": self._run.host}
+                    await asyncio.sleep(POLL_S)
+                    if config is not (config := self._reloaded()):
+                        await page.update(config)
         except Exception as error:
             self._environment["web"] = {"error": str(error)}
             raise

@@ -17,6 +17,7 @@ import msgspec
 
 from actors.commands.admin_client import open_admin
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
+from actors.sinks.supervisor import reloaded_sinks
 from actors.startup.obstacles import check_start
 from actors.startup.progress import StepProgress
 from actors.startup.ray_facts import coordinator_actors, kill_actors
@@ -40,6 +41,7 @@ from actors.storage.stored_users import check_stored_users
 from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
+from cluster.config.changes import PAYLOAD_KEYS, changed_document, is_live
 from cluster.errors import KittiwakeError
 from cluster.readings.devices import with_devices
 
@@ -76,7 +78,7 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
             if fresh:
                 raise KittiwakeError(f"cluster {config.name!r} is running: `kittiwake stop` must precede --fresh")
             say(f"attached to the running cluster {config.name!r}")
-            for line in _changes(run, config, policy):
+            for line in _changes(run, config, policy, await _reloaded_settings(config, run)):
                 say(line)
         progress.step("waiting until the cluster serves")
         return await _serving(config)
@@ -139,17 +141,30 @@ async def _connected(config: Config) -> AsyncIterator[Any]:
             await asyncio.to_thread(ray.shutdown)
 
 
-def _changes(run: RunFile, config: Config, policy: ScalingPolicy | None) -> list[str]:
-    """Return a warning if the running cluster was started with another configuration or scaling policy."""
-    keys = list(changed_keys(run.settings or {}, msgspec.to_builtins(config)))
+async def _reloaded_settings(config: Config, run: RunFile) -> dict[str, Any]:
+    """Return the settings of the running cluster, or those of its start if its coordinator does not answer."""
+    settings = run.settings or {}
+    with contextlib.suppress(KittiwakeError, msgspec.ValidationError):
+        sinks = await asyncio.to_thread(reloaded_sinks, config)
+        changes = (await open_admin(config).configuration(with_changes=True))["changes"]
+        settings = changed_document(msgspec.convert(settings, Config), changes)
+        settings |= {} if sinks is None else {"sinks": msgspec.to_builtins(sinks)}
+    return settings
+
+
+def _changes(run: RunFile, config: Config, policy: ScalingPolicy | None, settings: dict[str, Any]) -> list[str]:
+    """Return a warning if the running cluster has other `settings` or another scaling policy."""
+    keys = list(changed_keys(settings, msgspec.to_builtins(config)))
     if run.policy is not None and policy is not None:
         keys += changed_keys(run.policy, msgspec.json.decode(msgspec.json.encode(policy)), "the policy's ")
     if not keys:
         return []
     advice = "; `kittiwake scale` changes layer sizes at once" if any(key.startswith("layers.") for key in keys) else ""
+    is_reloadable = all(is_live(key) or key.startswith(PAYLOAD_KEYS) for key in keys)
+    commands = "`kittiwake reload`" if is_reloadable else "`kittiwake stop` and then `kittiwake up`"
     return [
         f"NOT APPLIED: the configuration differs from the running cluster's in {', '.join(keys)}. "
-        f"To apply it, run `kittiwake stop` and then `kittiwake up`{advice}"
+        f"To apply it, run {commands}{advice}"
     ]
 
 

@@ -27,7 +27,7 @@ import msgspec
 from actors.commands.admin_client import RunFile, admin_of, read_status, remove_run_file, write_run_file
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
-from actors.startup.local_ray import LOOPBACK, LocalRay
+from actors.startup.local_ray import LOOPBACK, LocalRay, UnsuitableRay
 from actors.startup.obstacles import check_start, metrics_port_taken
 from actors.startup.progress import StepProgress
 from actors.startup.ray_facts import coordinator_actors
@@ -254,6 +254,19 @@ def prepare_environment() -> None:
     os.environ.setdefault("RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO", "0")
     # By default Ray starts workers at nice 15, below every other process.
     os.environ.setdefault("RAY_worker_niceness", "0")
+    # By default the kernel would kill Ray's workers first, whichever process has used up the memory.
+    os.environ.setdefault("RAY_worker_oom_score_adjustment", "0")
+
+
+def _start_local_ray(ray: Any, options: dict[str, Any]) -> None:
+    """Start Ray in up to two attempts, because Ray gives up on its agents if they load slowly on a busy machine."""
+    try:
+        LocalRay(ray).start(**options)
+    except (interrupting.BrokenOff, UnsuitableRay):
+        raise
+    except Exception as error:
+        log.warning("Ray did not start, perhaps because the machine is busy; trying once more: %s", error)
+        LocalRay(ray).start(**options)
 
 
 async def init_ray(ray: Any, config: Config) -> None:
@@ -266,7 +279,7 @@ async def init_ray(ray: Any, config: Config) -> None:
     }
     try:
         if config.ray.address is None:
-            LocalRay(ray).start(**options)
+            _start_local_ray(ray, options)
         else:
             interrupting.call(lambda: ray.init(address=config.ray.address, **options))
     except interrupting.BrokenOff as signal:

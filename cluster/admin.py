@@ -290,6 +290,19 @@ class Admin:
         arguments = {"document": document, "failed": failed, "revision": revision}
         return await self._request("users", {name: value for name, value in arguments.items() if value is not None})
 
+    async def configuration(self, changes: Mapping[str, Any] | None = None, *, with_changes: bool = False) -> Document:
+        """Optionally change settings until the cluster's next start, and report which settings are in effect.
+
+        Args:
+            changes: New JSON values by key, such as `{"durable.sessions": 5000}`. If one is refused, none is applied.
+            with_changes: Also return all `changes` since the cluster started.
+
+        Returns:
+            A dict with the `version`, which counts the reloads, the connection points still `waiting` for it, and a
+                hash of each setting (`fingerprints`).
+        """
+        return await self._request("configuration", {"changes": changes, "with_changes": with_changes})
+
     async def sinks(self, report: Document | None = None) -> Document:
         """Return the sink process's latest report: its `pid`, the `revision` of its settings, and its `sinks` by name.
 

@@ -136,3 +136,8 @@ def newer_format(found: int | str, supported: int) -> str:
         f"format {found} was written by a newer Kittiwake, and this version reads formats up to {supported}; "
         "upgrade Kittiwake, or restore a backup"
     )
+
+
+def install_hint(extra: str) -> str:
+    """Return how to install an extra. Kittiwake is not on PyPI, so its bare name would install another project."""
+    return f"run `pip install '.[{extra}]'` in a clone of Kittiwake's repository"

@@ -8,6 +8,9 @@ Some scalars are interpreted more intuitively than in YAML 1.1:
     010, 1e3              ten and one thousand, instead of octal and a string
     1:30, 90s, 1h 30m     a duration if the key ends in `_s` or `_ms` or is `horizon`, otherwise a string
     no, 12, 2026-01-01    a string if the setting expects one (`Lines.convert`)
+    "22500"               a number if the setting expects one
+
+Text that was copied from a web page may keep its Markdown fence, and no-break spaces around keys and values.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class Lines:
         """The line number of each path, from 1. For a mapping entry, it is the line of the key."""
         self.texts: dict[Path, str] = {}
         """The source text of each unquoted scalar that was parsed as something other than a string."""
+        self._quoted_numbers: dict[Path, int] = {}
         self._values_max = self._left = max(NODES, len(text) // 4)
         if len(text) > bytes_max:
             raise ConfigError(f"{source}: {len(text)} bytes, the limit is {bytes_max}")
@@ -57,7 +61,9 @@ class Lines:
             utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
             # The C parser is four times as fast but has worse error messages, so use it only for large files.
             fast = len(text) > FILE_BYTES and yaml.__with_libyaml__
-            loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(text.decode("utf-16" if utf16 else "utf-8-sig"))
+            loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(
+                _tidied(text.decode("utf-16" if utf16 else "utf-8-sig"))
+            )
             node = loader.get_single_node()
             self._loader = loader
             self.value: Any = None if node is None else self._plain(node, ())
@@ -79,7 +85,8 @@ class Lines:
     def convert(self, document: Any, kind: type[T], within: Path = ()) -> T:
         """Convert `document`, located at the path `within`, to the settings class `kind`.
 
-        Where a string is expected, a number, boolean or date is replaced by its source text.
+        Where a string is expected, a number, boolean or date is replaced by its source text. Where a number is
+        expected, a quoted whole number is accepted.
 
         Raises:
             msgspec.ValidationError: The document does not fit the class.
@@ -88,10 +95,14 @@ class Lines:
             try:
                 return msgspec.convert(document, kind)
             except msgspec.ValidationError as error:
-                wanted = re.fullmatch(r"Expected `str(?: \| null)?`, got `.*?`(?: - at `\$(.*)`)?", str(error))
-                parts = re.findall(r"\[(\d+)\]|\.([^.\[]+)", wanted[1] or "") if wanted is not None else []
+                wanted = re.fullmatch(
+                    r"Expected `(str|int|float)(?: \| null)?`, got `.*?`(?: - at `\$(.*)`)?", str(error)
+                )
+                if wanted is None:
+                    raise
+                parts = re.findall(r"\[(\d+)\]|\.([^.\[]+)", wanted[2] or "")
                 path = [int(place) if place else key for place, key in parts]
-                text = None if wanted is None else self.texts.get((*within, *path))
+                text = (self.texts if wanted[1] == "str" else self._quoted_numbers).get((*within, *path))
                 if text is None:
                     raise
                 if not path:
@@ -136,6 +147,8 @@ class Lines:
 
     def _scalar(self, node: yaml.Node, path: Path) -> Any:
         if not isinstance(node, yaml.ScalarNode) or node.style is not None:
+            if isinstance(node.value, str) and re.fullmatch(r"-?\d{1,18}", node.value, re.ASCII):
+                self._quoted_numbers[path] = int(node.value)
             return self._loader.construct_object(node)
         text = node.value
         found: Any
@@ -151,6 +164,16 @@ class Lines:
         if not isinstance(found, str | None):
             self.texts[path] = text
         return found
+
+
+def _tidied(text: str) -> str:
+    """Remove a Markdown fence around the text, and replace no-break spaces that are meant as YAML's white space."""
+    if fenced := re.fullmatch(r"(\s*)```(?:ya?ml)?[ \t]*(\r?\n.*\n)```\s*", text, re.DOTALL):
+        text = fenced[1] + fenced[2]
+    if "\xa0" not in text:
+        return text
+    layout = r"^[ \xa0-]*(?:[\w.-]+[ \xa0]*:[ \xa0]*)?|(?<![ \xa0])[ \xa0]+(?=\r?$)"
+    return re.sub(layout, lambda found: found[0].replace("\xa0", " "), text, flags=re.MULTILINE)
 
 
 def _in_unit(key: str, value: Any) -> Any:

@@ -443,8 +443,10 @@ def check_analytics() -> None:
     try:
         from cluster.spark import find_java
     except ModuleNotFoundError as error:
+        from cluster.errors import install_hint
+
         raise CommandFailure(
-            f"this needs the analytics, and {error.name} is not installed: pip install 'kittiwake[analytics]'"
+            f"this needs the analytics, and {error.name} is not installed: {install_hint('analytics')}"
         ) from error
     find_java()
 

@@ -21,12 +21,12 @@ from actors.commands.options import config_option, plural
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lines
 from actors.monitoring.machine_loss import loss_risks
-from actors.startup.run_files import running
+from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
 from actors.storage.stored_users import local_users_warning, users_reader
 from actors.storage.users_file import stamp_of
 from cluster.client.address import join_url, parse_url
-from cluster.config import Config, kept_directory, load_config
+from cluster.config import Config, kept_directory, load_config, read_yaml
 from cluster.errors import KittiwakeError
 from cluster.loopback import is_loopback
 from cluster.messages import MATCHER
@@ -84,6 +84,8 @@ RAY_IS_GONE = (
 def up(config_path: str | None, port: int | None, directory: str | None, fresh: bool, detach: bool) -> None:
     """Start a cluster and run it until SIGINT (Ctrl-C) or SIGTERM. A second signal skips the clean shutdown.
 
+    SIGHUP applies a changed configuration file, as `kittiwake reload` does.
+
     If the data directory holds an earlier cluster, it resumes with its last layer sizes, unless the configured sizes
     have changed since. KITTIWAKE_CONFIG is the default for --config.
 
@@ -98,6 +100,8 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     kittiwake up --port 7500 --directory ~/second      a second cluster on this machine
     kittiwake up --config cluster.yaml
     """
+    from actors.reloading import ignoring_hangups
+
     path = given_config(config_path)
     config = placed(load_config(path), path, port, directory)
     if directory is None and path is not None and (kept := kept_directory(path)) is not None:
@@ -106,13 +110,15 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
             f"from the folder of {path}: you can move the data there"
         )
     site = _site(config, path)
+    file = started_file(site, path)
     try:
-        if config.is_detached:
-            run(lambda signals: _up_detached(config, signals, fresh, detach))
-        elif detach:
-            raise click.UsageError("--detach requires store.url and ray.address in the configuration")
-        else:
-            run(lambda signals: _up(site, signals, fresh, path))
+        with ignoring_hangups():
+            if config.is_detached:
+                run(lambda signals: _up_detached(config, signals, fresh, detach, file))
+            elif detach:
+                raise click.UsageError("--detach requires store.url and ray.address in the configuration")
+            else:
+                run(lambda signals: _up(site, signals, fresh, path, file))
     except Interrupted:
         if detach:
             raise
@@ -124,6 +130,15 @@ def _site(config: Config, path: str | None) -> Site:
     from actors.edge.site import Site
 
     return Site(config, load_edge_settings(path), path)
+
+
+def started_file(site: Site, path: str | None) -> ConfigFile:
+    """Return the record of the configuration file for later reloads, and warn if the file is empty."""
+    from actors.reloading import describe_file
+
+    if path is not None and read_yaml(path) is None:
+        report(f"{path} is empty, so the cluster has the default settings")
+    return replace(describe_file(path), has_uplink=site.settings.upstream is not None)
 
 
 def placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
@@ -189,8 +204,9 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
     return "\n".join(lines)
 
 
-async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None) -> None:
+async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
     from actors.launch import launch
+    from actors.reloading import reloading
     from actors.sinks.supervisor import running_sinks
     from actors.web.addresses import address_lines
     from actors.web.child import web_child
@@ -206,6 +222,7 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         signals.arm()
         await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
+        await stack.enter_async_context(reloading(config, file, report, None if page is None else page.update))
         place = short_path(config.directory) if config.store.url is None else "the store"
         _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
@@ -216,8 +233,9 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         await _watch(config, broker)
 
 
-async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, detach: bool) -> None:
+async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile) -> None:
     from actors.detached import start_or_attach
+    from actors.reloading import reloading
     from actors.web.addresses import address_lines
     from actors.web.listening import check_files
 
@@ -240,7 +258,8 @@ async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, det
         click.echo(line, err=True)
     if not detach:
         try:
-            await _watch(config, broker)
+            async with reloading(config, file, report):
+                await _watch(config, broker)
         except NotRunning:
             report("down")
 

@@ -1,4 +1,4 @@
-"""`kittiwake config`: prints or copies the bundled example files, and generates a systemd unit."""
+"""`kittiwake config`: checks a configuration, prints or copies the example files, and generates a systemd unit."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from actors.commands.choosing import given_config
 from actors.commands.failures import CommandFailure
 from actors.commands.operations import table
 
@@ -38,8 +39,11 @@ After=network.target
 
 [Service]
 ExecStart={command}
+ExecReload={reload}
 Restart=on-failure
 RestartSec=5
+# The cluster replaces a process that the kernel has killed for lack of memory.
+OOMPolicy=continue
 # The command stops its own processes. Any that remain after the timeout are killed.
 KillMode=mixed
 TimeoutStopSec=120
@@ -51,16 +55,49 @@ WantedBy=default.target
 """
 
 
-@click.group(short_help="Show example settings, dashboards and a systemd unit.")
+@click.group(short_help="Check a configuration, or show examples and a systemd unit.")
 def config() -> None:
-    """Show or copy the bundled example files: cluster configurations, scaling policies, alert rules and dashboards.
+    """Check a configuration file, or show and copy the examples: configurations, policies, alert rules, dashboards.
 
     \b
+    kittiwake config check cluster.yaml
     kittiwake config list
     kittiwake config show cluster > cluster.yaml
     kittiwake config show settings
     kittiwake config show service
     """
+
+
+@config.command(short_help="Check a configuration file without starting anything.")
+@click.argument("file", required=False)
+def check(file: str | None) -> None:
+    """Check the configuration FILE of a cluster or an edge, and the files that it names. Exit code 1 if one is invalid.
+
+    This reads the users, certificates, scaling policy, device table, limit values and sink secrets. It writes nothing
+    and opens no port or connection, so it is safe beside a running cluster. KITTIWAKE_CONFIG is the default for FILE.
+    """
+    from actors.edge.settings import load_edge_settings
+    from actors.edge.site import Site
+    from actors.reloading import check_files
+    from actors.storage.users_file import UsersFile
+    from cluster.config import load_config, read_yaml
+    from cluster.readings.devices import with_devices
+
+    path = given_config(file)
+    if path is None:
+        raise click.UsageError("name the configuration file to check")
+    site = Site(load_config(path), load_edge_settings(path), path)
+    if site.rules.error:
+        raise CommandFailure(site.rules.error)
+    settings = with_devices(site.config)
+    if settings.autoscaler is not None:
+        from autoscaler.policy_file import load_policy
+
+        load_policy(settings.autoscaler)
+    check_files(settings)
+    if settings.store.url is None:
+        UsersFile(settings, click.echo).check()
+    click.echo(f"{path} is valid" + (", but empty: it gives the default settings" if read_yaml(path) is None else ""))
 
 
 @config.command("list", short_help="List the example files.")
@@ -77,7 +114,7 @@ def list_files() -> None:
     "config_path",
     type=click.Path(dir_okay=False, exists=True),
     metavar="FILE",
-    help="With `service` or `edge-service`: the YAML file that the unit starts.",
+    help="With `service` or `edge-service`: the YAML file that the unit starts. Default: KITTIWAKE_CONFIG.",
 )
 def show(name: str, config_path: str | None) -> None:
     """Print the example file NAME. `kittiwake config list` shows the names.
@@ -85,7 +122,13 @@ def show(name: str, config_path: str | None) -> None:
     `settings` prints every configuration key with its default, and `service` and `edge-service` print a systemd unit.
     """
     if name in ("service", "edge-service"):
-        click.echo(SERVICE.format(command=_unit_command("up" if name == "service" else "edge", config_path)), nl=False)
+        path = given_config(config_path)
+        if path is not None and not Path(path).expanduser().is_file():
+            raise CommandFailure(f"KITTIWAKE_CONFIG is {path}, which is not a file; name the unit's file with --config")
+        # Unlike a signal, the command lets `systemctl reload` wait for the result and report an invalid file.
+        reload = "/bin/kill -HUP $MAINPID" if path is None else _unit_command("reload", path)
+        start = _unit_command("up" if name == "service" else "edge", path)
+        click.echo(SERVICE.format(command=start, reload=reload), nl=False)
         return
     if config_path is not None:
         raise click.UsageError("--config applies only to `service` and `edge-service`")
@@ -157,6 +200,6 @@ def _unit_command(subcommand: str, config_path: str | None) -> str:
     here = shutil.which(sys.argv[0]) or shutil.which("kittiwake")
     command: Sequence[str] = [str(Path(here).absolute())] if here else [sys.executable, "-m", "actors.cli"]
     if config_path is not None:
-        config_path = str(Path(config_path).absolute())
+        config_path = str(Path(config_path).expanduser().absolute())
     words = [*command, subcommand, *([] if config_path is None else ["--config", config_path])]
     return " ".join(shlex.quote(word).replace("%", "%%").replace("$", "$$") for word in words)

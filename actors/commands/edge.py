@@ -24,6 +24,7 @@ from cluster.uplink.settings import BrokerSettings
 
 if TYPE_CHECKING:
     from actors.edge.site import Site
+    from actors.startup.run_files import ConfigFile
     from cluster.uplink.reading import Reading
 
 YOUNG_OBJECTS = 20_000
@@ -90,13 +91,15 @@ def run_edge(
     """Run the broker until SIGINT (Ctrl-C) or SIGTERM. It resumes from the data directory, as `kittiwake up` does.
 
     FILE is a cluster's configuration, which may also have the keys upstream, prefix, outbox, down and privacy. The
-    options override it. KITTIWAKE_CONFIG is the default for FILE.
+    options override it. KITTIWAKE_CONFIG is the default for FILE. SIGHUP applies a changed FILE, as `kittiwake reload`
+    does.
 
     When clients can connect, the broker's URL is printed to stdout.
     """
-    from actors.commands.broker import placed, report
+    from actors.commands.broker import placed, report, started_file
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
+    from actors.reloading import ignoring_hangups
 
     if file is not None and config_path is not None:
         raise click.UsageError("FILE and --config both name the configuration: give only one")
@@ -110,15 +113,17 @@ def run_edge(
     site = Site(config, settings if prefix is None else replace(settings, prefix=prefix), path)
     logging.basicConfig(level=logging.WARNING, format="kittiwake: %(message)s")
     try:
-        run(lambda _: _serve(site, fresh), fast=True)
+        with ignoring_hangups():
+            run(lambda _: _serve(site, fresh, started_file(site, path)), fast=True)
     except Interrupted:
         report("down")
 
 
-async def _serve(site: Site, fresh: bool) -> None:
+async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.broker import access_warnings, report, short_path
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
+    from actors.reloading import reloading
     from actors.sinks.supervisor import running_sinks
 
     config = site.config
@@ -127,6 +132,7 @@ async def _serve(site: Site, fresh: bool) -> None:
         broker = await stack.enter_async_context(started)
         await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
+        await stack.enter_async_context(reloading(config, file, report))
         gc.freeze()  # full collections would otherwise scan all modules, and pause every layer at once
         gc.set_threshold(YOUNG_OBJECTS, 100, 20)
         for endpoint in broker.endpoints:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import click
 
-from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
+from cluster.errors import ConnectionLostError, FilterError, KittiwakeError, install_hint
 
 _BROKER = "cryptography ray numpy llvmlite msgpack sortedcontainers yaml uvloop websockets pyarrow prometheus_client"
 EXTRA_OF = {
@@ -62,8 +62,7 @@ def friendly(ctx: click.Context) -> Iterator[None]:
         if ctx.invoked_subcommand == "edge" and extra == "broker" and error.name not in _NOT_IN_EDGE:
             extra = "edge"
         raise CommandFailure(
-            f"`{ctx.invoked_subcommand}` needs the {extra}, and {error.name} is not installed: "
-            f"pip install 'kittiwake[{extra}]'"
+            f"`{ctx.invoked_subcommand}` needs the {extra}, and {error.name} is not installed: {install_hint(extra)}"
         ) from error
     except BrokenPipeError:
         # The reader closed the pipe, as `head` does. This is not a failure; discard the buffered output.

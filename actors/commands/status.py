@@ -15,6 +15,7 @@ import click
 from actors.commands.choosing import chosen_config
 from actors.commands.operations import describe_drain, describe_operation, duration, grid_words, has_copies, table
 from actors.commands.options import cluster_option, json_option, plural
+from actors.commands.reload import file_of
 from actors.commands.running import run
 from actors.commands.top import snapshot
 from actors.commands.top_view import TopView, screen
@@ -38,6 +39,8 @@ ADDRESSES = 4
 def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: bool) -> None:
     """Show the state of the cluster on this machine: one snapshot of `kittiwake top`.
 
+    The status names the settings in which the configuration file differs from the running cluster.
+
     With ray.address, the status also lists the machines, and says whether any one of them may be lost now.
 
     Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, or if a process is lost or
@@ -48,18 +51,30 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     kittiwake status --config mine.yaml --json
     """
     config = chosen_config(config_path)
+    path = file_of(config, config_path)
     if as_json:
         document = run(lambda _: _read(config))
         risks = loss_risks(config, document)
+        document["file_differences"] = _differences(config, path)
         click.echo(json.dumps(document | {"machine_loss": {"is_safe": not risks, "risks": risks}}, indent=2))
     else:
         view = run(lambda _: _snapshot(config))
         document = dict(view.status)
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
+        for line in _differences(config, path):
+            click.echo(line)
         if verbose:
             click.echo("\n" + describe(document))
     is_healthy = document.get("state") == "serving" and not document.get("lost") and not waiting_lines(document)
     ctx.exit(0 if is_healthy else 1)
+
+
+def _differences(config: Config, path: str | None) -> list[str]:
+    if path is None:
+        return []
+    from actors.reloading import difference_lines
+
+    return run(lambda _: difference_lines(config, path))
 
 
 async def _read(config: Config) -> dict[str, Any]:

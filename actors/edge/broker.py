@@ -29,6 +29,7 @@ from actors.storage.users_file import UsersFile
 from actors.supervision.lock_succession import TAKE_S, CoordinatorLock
 from cluster.client.address import join_url, parse_address
 from cluster.config import Config
+from cluster.config.changes import with_changes
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.index import warm
@@ -51,7 +52,7 @@ class SingleProcessBroker:
     """A running single-process broker. `single_process_broker` creates it.
 
     Attributes:
-        config: The configuration in effect.
+        config: The configuration with which the broker started.
         admin: The client for status, scaling and other operator requests.
         endpoints: The URL of each connection point at startup.
         mqtt_addresses: The `host:port` of each connection point that accepts MQTT clients.
@@ -93,9 +94,12 @@ class SingleProcessBroker:
         """Start the coordinator and the slices, and wait until clients can connect. `stack` stops them."""
         config, incarnation = self.config, self._store.last_incarnation()[0] + 1
 
+        def reloaded() -> Config:
+            return with_changes(config, self.coordinator.reloads.changes)
+
         def supervisor(shell: Shell, address: tuple[str, int]) -> LoopSupervisor:
             self._store.begin_incarnation(incarnation, address[1])
-            self.supervisor = LoopSupervisor(config, self._secret, self._store, shell, address)
+            self.supervisor = LoopSupervisor(reloaded, self._secret, self._store, shell, address)
             return self.supervisor
 
         self.coordinator.process = {"pid": os.getpid(), "host": LOOPBACK, "incarnation": incarnation}

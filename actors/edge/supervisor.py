@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_role
@@ -22,12 +23,18 @@ class LoopSupervisor:
     """The coordinator's `Supervisor` in a single-process broker.
 
     Args:
+        config: Returns the configuration in effect.
         coordinator: The coordinator's shell.
         address: The host and port of the coordinator's lanes.
     """
 
     def __init__(
-        self, config: Config, secret: bytes, store: StateStore, coordinator: Shell, address: tuple[str, int]
+        self,
+        config: Callable[[], Config],
+        secret: bytes,
+        store: StateStore,
+        coordinator: Shell,
+        address: tuple[str, int],
     ) -> None:
         self._config = config
         self._secret = secret
@@ -92,7 +99,7 @@ class LoopSupervisor:
             self.shells[peer, incarnation], _, _ = await start_role(
                 peer,
                 incarnation,
-                self._config,
+                self._config(),
                 self._secret,
                 host=self._address[0],
                 coordinator=self._address,

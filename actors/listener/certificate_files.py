@@ -9,6 +9,7 @@ import os
 import ssl
 import stat
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -45,9 +46,20 @@ DEFAULTS = TlsOptions()
 
 
 class CertificateFiles:
-    """The server certificate, reloaded when its files change. Raises ConfigError if they are unusable at startup."""
+    """The server certificate, reloaded when its files change. Raises ConfigError if they are unusable at startup.
 
-    def __init__(self, files: TlsFiles, setting: str = "client_port.tls", options: TlsOptions = DEFAULTS) -> None:
+    Args:
+        configured: Returns the files that the configuration names now, which a reload can change.
+    """
+
+    def __init__(
+        self,
+        files: TlsFiles,
+        setting: str = "client_port.tls",
+        options: TlsOptions = DEFAULTS,
+        configured: Callable[[], TlsFiles | None] = lambda: None,
+    ) -> None:
+        self._configured = configured
         self._options = options
         self._setting = setting
         self._files = files
@@ -59,6 +71,7 @@ class CertificateFiles:
         """Reload the files if they have changed. If the new files are unusable, log once and keep the old
         certificate.
         """
+        self._files = self._configured() or self._files
         stamps = self._read_stamps()
         if stamps == self._stamps:
             return

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from actors.listener.certificate_files import CertificateFiles, TlsOptions
 from actors.listener.client_socket import SocketOwner
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import MqttSocket, WebRules
-from cluster.config import Config, MqttListener
+from cluster.config import Config, MqttListener, TlsFiles
 
 
 class ListenerSocket(MqttSocket):
@@ -30,9 +31,19 @@ class ListenerSocket(MqttSocket):
         return self.common_name if self._certificates == "identity" else ""
 
 
-async def bind_listeners(clients: Clients, config: Config, slot: int, rules: WebRules) -> None:
-    """Bind the ports of the connection point with this slot number. Raises OSError or ConfigError."""
+async def bind_listeners(
+    clients: Clients, config: Config, slot: int, rules: WebRules, tls_of: Callable[[str], TlsFiles | None]
+) -> None:
+    """Bind the ports of the connection point with this slot number. Raises OSError or ConfigError.
+
+    Args:
+        tls_of: Returns the TLS files that are now configured for a key of `Config.ports`.
+    """
     for key, one in config.mqtt_listeners.items():
-        files = None if one.tls is None else CertificateFiles(one.tls, f"{key}.tls", TlsOptions.of(one))
+        files = (
+            None
+            if one.tls is None
+            else CertificateFiles(one.tls, f"{key}.tls", TlsOptions.of(one), partial(tls_of, key))
+        )
         port = config.client_port.port_of(one.port, slot)
         await clients.bind_listener(one.host, port, partial(ListenerSocket, clients, rules, one), files)

@@ -31,7 +31,7 @@ from actors.storage.lease import find_coordinator, run_id
 from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
 from cluster.client.address import EVERYWHERE
-from cluster.config import Config
+from cluster.config import Config, TlsFiles
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.coordinator.machine import Coordinator
@@ -205,17 +205,22 @@ async def start_role(
     measures.busiest = getattr(machine, "busiest", None)
     if isinstance(machine, ConnectionPoint):
         measures.answered = machine.answered
+        machine.reloading.fit = fit_to_open_files
         machine.parts.filter_parsing.has_worker = True
         machine.parts.gate.identity_listeners = config.identity_listeners
         machine.parts.gate.internal_secret = stored_secret(internal_secret(secret))
     serves_clients = peer.layer == CONNECTION_POINT
     tls = config.client_port.tls
+
+    def tls_of(key: str = "client_port") -> TlsFiles | None:
+        return machine.reloading.config.ports[key].tls if isinstance(machine, ConnectionPoint) else None
+
     shell = Shell(
         Identity(peer.layer, peer.slot, incarnation),
         secret,
         failed=failed,
         client_address=_client_port(peer.slot, config, client_address) if serves_clients else None,
-        certificate_files=CertificateFiles(tls) if serves_clients and tls is not None else None,
+        certificate_files=CertificateFiles(tls, configured=tls_of) if serves_clients and tls is not None else None,
         measures=measures,
     )
     created(shell)
@@ -229,7 +234,7 @@ async def start_role(
             clients_connect_to = f"{_named_host(client_host, host)}:{client_port}"
             mqtt = _mqtt_port(peer.slot, config, client_address)
             rules = WebRules(config.mqtt.origins, mqtt_limits(config).packet_bytes + config.client_limits.frame_bytes)
-            await bind_listeners(shell.clients, config, peer.slot, rules)
+            await bind_listeners(shell.clients, config, peer.slot, rules, tls_of)
             if mqtt is not None:
                 client_host, client_port = await shell.clients.bind_mqtt(
                     mqtt.host, mqtt.port, rules, or_any=mqtt.or_any

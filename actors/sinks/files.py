@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cluster.config.sinks import AppriseSink, PostgresSink, WebhookSink
+from cluster.config.sinks import AppriseSink, PostgresSink, Sink, WebhookSink, with_resolved_files
 from cluster.errors import ConfigError
 
 
@@ -23,3 +23,18 @@ def read_setting(path: str) -> str:
 
 def url_of(settings: WebhookSink | AppriseSink | PostgresSink) -> str:
     return settings.url or "" if settings.url_file is None else read_setting(settings.url_file)
+
+
+def check_secrets(name: str, sink: Sink) -> None:
+    """Raise ConfigError if a file that an enabled sink names is unreadable or empty."""
+
+    def check(path: str | None) -> str | None:
+        if path is not None:
+            read_setting(path)
+        return path
+
+    try:
+        if sink.enabled:
+            with_resolved_files(sink, check)
+    except ConfigError as error:
+        raise ConfigError(f"sinks.{name}: {error}") from error

@@ -25,6 +25,7 @@ from actors.startup.run_record import locate
 from actors.storage.shared_store import open_store, read_document
 from cluster.admin import Admin
 from cluster.config import Config
+from cluster.config.changes import with_changes
 from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
 
@@ -63,9 +64,16 @@ def request_reload(config: Config, sinks: dict[str, Sink]) -> str:
 
 def sinks_in_use(config: Config) -> dict[str, Sink]:
     """Return the sinks of a running cluster, including reloaded ones. Raises KittiwakeError."""
+    sinks = reloaded_sinks(config)
+    return config.sinks if sinks is None else sinks
+
+
+def reloaded_sinks(config: Config) -> dict[str, Sink] | None:
+    """Return the sinks of the latest reload, or None if there has been none in this run. Raises KittiwakeError."""
     run = locate(config) if config.is_detached else read_run_file(config)
     document = read_document(config, RELOADED) if config.is_detached else _read_file(config)
-    return _wanted(document, Reloaded(_run_id(run), "", config.sinks)).sinks
+    wanted = _wanted(document, Reloaded(_run_id(run), "", {}))
+    return wanted.sinks if wanted.revision else None
 
 
 def _read_file(config: Config) -> bytes | None:
@@ -102,10 +110,11 @@ async def supervise_sinks(
             with contextlib.suppress(KittiwakeError, OSError):  # the store or the coordinator is unavailable
                 wanted = _wanted(await read_reloaded(), Reloaded(run_id, "", config.sinks))
                 if wanted.revision != revision:
+                    changes = (await admin.configuration(with_changes=True))["changes"] if wanted.revision else {}
                     await process.aclose()
                     revision, is_tidy = wanted.revision, False
                     if wanted.sinks:
-                        settings = msgspec.structs.replace(config, sinks=wanted.sinks), revision
+                        settings = msgspec.structs.replace(with_changes(config, changes), sinks=wanted.sinks), revision
                         await process.enter_async_context(ChildProcess("sink", ["actors.sinks"], [settings], log).run())
                 if not is_tidy:
                     if not wanted.sinks:

@@ -50,6 +50,10 @@ RAYLET = "raylet"
 log = logging.getLogger("kittiwake")
 
 
+class UnsuitableRay(KittiwakeError):
+    """This version of Ray cannot be confined to loopback, so another attempt would fail too."""
+
+
 class LocalRay:
     """A private Ray instance that lives as long as this process."""
 
@@ -62,7 +66,7 @@ class LocalRay:
 
         Raises:
             BrokenOff: A signal arrived during startup.
-            KittiwakeError: Ray listens on an address other than loopback.
+            UnsuitableRay: Ray listens on an address other than loopback.
         """
         _have_token()
         own = set(listeners([os.getpid()]))
@@ -125,7 +129,7 @@ class LocalRay:
         # Workers will listen on the node's address. Without /proc, this is the only check possible.
         exposed += [host for node in self._ray.nodes() if not is_loopback(host := node["NodeManagerAddress"])]
         if exposed:
-            raise KittiwakeError(
+            raise UnsuitableRay(
                 f"Ray {self._ray.__version__} listens beyond loopback ({', '.join(exposed)}), so it was stopped; "
                 "install a version of Ray that `kittiwake[broker]` allows"
             )
@@ -227,7 +231,7 @@ def _environment(settings: Mapping[str, str]) -> Iterator[None]:
 def _replaced(module: Any, name: str, value: Any) -> Iterator[None]:
     """Patch an attribute of a module or class within the block. Raises KittiwakeError if it does not exist."""
     if not hasattr(module, name):
-        raise KittiwakeError(f"this version of Ray has no {name}; install one that `kittiwake[broker]` allows")
+        raise UnsuitableRay(f"this version of Ray has no {name}; install one that `kittiwake[broker]` allows")
     former = getattr(module, name)
     setattr(module, name, value)
     try:

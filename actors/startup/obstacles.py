@@ -44,9 +44,7 @@ SHOWN = 60  # characters of a command line shown in errors
 
 async def check_start(config: Config) -> None:
     """Wait until the cluster can start, or raise ConfigError or KittiwakeError with the reason why it cannot."""
-    _check_ports(config)
-    _check_certificates(config)
-    _check_payloads(config)
+    check_settings(config)
     check_folder(config.directory, "`--directory` or data_directory")
     output = config.output.path
     if output is not None and "://" not in output:
@@ -62,6 +60,13 @@ async def check_start(config: Config) -> None:
         if loop.time() - since >= patience_s:
             raise KittiwakeError(trouble)
         await asyncio.sleep(POLL_S)
+
+
+def check_settings(config: Config) -> None:
+    """Raise ConfigError if ports collide, or a certificate or payload rule is unusable. This has no side effects."""
+    _check_ports(config)
+    _check_certificates(config)
+    _check_payloads(config)
 
 
 def check_folder(folder: Path, setting: str) -> None:

@@ -29,6 +29,18 @@ CONNECT_S = 0.5
 """Connection timeout after which a coordinator is considered dead."""
 
 
+class ConfigFile(msgspec.Struct):
+    """The configuration file with which `kittiwake up` or `kittiwake edge` has started a cluster."""
+
+    path: str | None
+    """The absolute path, or None if the command had no file."""
+    fingerprints: dict[str, str]
+    """A hash of each setting as it was in the file at the start."""
+    has_uplink: bool = False
+    version: int = 0
+    """The latest reload that the launcher has applied to `run.json` and the web server."""
+
+
 class RunFile(msgspec.Struct):
     """The content of `run.json`, which commands need to reach a running cluster."""
 
@@ -51,6 +63,8 @@ class RunFile(msgspec.Struct):
     """
     policy: dict[str, Any] | None = None
     """The scaling policy of a detached cluster."""
+    file: ConfigFile | None = None
+    """None for a detached cluster, and for one that a program has started."""
 
     def __repr__(self) -> str:
         """Omit the secret, and the settings, in which `store.url` may contain a password."""

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from actors.storage.database import StoreError
 from cluster.config import Config
+from cluster.errors import install_hint
 
 FRESH_S = 1.0
 """How long `cached_document` returns a document without reading the store again."""
@@ -32,8 +33,7 @@ class SharedStore:
             from actors.storage.postgres import Documents, Postgres
         except ImportError as error:
             raise StoreError(
-                "store.url needs the PostgreSQL driver psycopg, which cannot be imported: "
-                "pip install 'kittiwake[postgres]'"
+                f"store.url needs the PostgreSQL driver psycopg, which cannot be imported: {install_hint('postgres')}"
             ) from error
         self.postgres = Postgres(config)
         self.documents = Documents(self.postgres)

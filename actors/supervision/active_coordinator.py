@@ -142,7 +142,15 @@ class ActiveCoordinator:
             from actors.cluster_services import ClusterServices
 
             environment = self._machine.environment
-            self._services = ClusterServices(settings, self._secret, self._policy, address, environment, self.end)
+            self._services = ClusterServices(
+                settings,
+                self._secret,
+                self._policy,
+                address,
+                environment,
+                self.end,
+                lambda: self._machine.reloads.config,
+            )
         return address
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
@@ -168,7 +176,9 @@ class ActiveCoordinator:
 
         async def start(actor: Any, peer: Peer, number: int, client_address: str) -> None:
             identity = (peer.layer, peer.slot, number)
-            await actor.start.remote(*identity, self._config, self._secret, address, self._host, client_address)
+            reloads = self._machine.reloads
+            config = msgspec.json.encode(reloads.config) if reloads.changes else self._config
+            await actor.start.remote(*identity, config, self._secret, address, self._host, client_address)
 
         self._succession.begin(address, shell.store_wait)
         self._supervisor = RaySupervisor(shell, self._store, self._make_process, start, address[0], self._spares)

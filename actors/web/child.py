@@ -10,13 +10,23 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable
+from functools import partial
+from pathlib import Path
 
 from actors.child_process import ChildProcess
+from actors.storage.users_file import stamp_of
 from actors.web.listening import listen, page_url
 from cluster.config import Config
 
 NICENESS = 5
 """Added to the child's niceness, so that the cluster's processes take priority."""
+
+
+def _inputs_of(config: Config) -> object:
+    """Return the reloadable settings that the web process uses, and the state of the files that it reads only once."""
+    web = config.web
+    files = [stamp_of(Path(path)) for path in (web.limits, web.outline) if path is not None]
+    return web, files, config.client_port.tls, (config.mqtt.payloads, config.mqtt.devices) if web.api else None
 
 
 class WebChild(ChildProcess):
@@ -25,8 +35,17 @@ class WebChild(ChildProcess):
     ) -> None:
         command = ["actors.web", str(listener.fileno())]
         super().__init__("web", command, [config, None], say, pass_fds=[listener.fileno()], niceness=NICENESS)
-        self.url = page_url(config, listener, host)
+        self._url_of = partial(page_url, listener=listener, machine=host)
+        self.url = self._url_of(config)
+        self._inputs = _inputs_of(config)
         self._news: dict[str, int] = {}
+
+    async def update(self, config: Config) -> None:
+        """Take a reloaded configuration. The process restarts only if it is affected, because that ends all logins."""
+        self.documents[0] = config
+        if self._inputs != (inputs := _inputs_of(config)):
+            self._inputs, self.url = inputs, self._url_of(config)
+            await self.restart()
 
     def announce(self, **news: int) -> None:
         """Update the demo status shown in the page's header."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from cluster.config.base import Settings
 from cluster.config.checks import contradictions, wrong_conditions, wrong_sinks
 from cluster.config.documents import path_of, place_of, problem_at, read_lines, read_yaml, settings_from
 from cluster.config.listeners import MqttDevices, TlsFiles
@@ -49,6 +50,7 @@ def config_from(
     if other is not None:
         key, text = other
         raise ConfigError(f"{place_of(source, lines, (key,))}{key}: {text}")
+    document = _without_empty_sections(document, Config())
     conditions = document.get("conditions") if isinstance(document, dict) else None
     for name, given in conditions.items() if isinstance(conditions, dict) else ():
         if not isinstance(given, str):  # validated separately, because msgspec's errors omit dict keys
@@ -150,6 +152,18 @@ def kept_directory(path: str | Path) -> Path | None:
     below = Path(given).resolve()
     beside = Path(path).absolute().parent / given
     return below if (below / DATA_FILE).exists() and below != beside.resolve() else None
+
+
+def _without_empty_sections(document: Any, defaults: Settings) -> Any:
+    """Drop the sections and lists that have no entries, as when all their lines are commented out."""
+    if not isinstance(document, dict):
+        return document
+    kept = {}
+    for key, value in document.items():
+        default = getattr(defaults, key) if key in defaults.__struct_fields__ else None
+        if value is not None or not (isinstance(default, Settings) or default in ({}, [])):
+            kept[key] = _without_empty_sections(value, default) if isinstance(default, Settings) else value
+    return kept
 
 
 def _other_kind(document: Any) -> tuple[str, str] | None:

@@ -224,6 +224,8 @@ class FoldingSettings(Settings, frozen=True):
     `timing.machine_lost_ms` plus 0.5 seconds.
     conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session.
     shared_lease_s: A shared rule is removed about this long after its last subscription closes.
+    reconnect_grace_s: After a restart, `silent` gives devices extra time to reconnect: as long as the broker was down,
+    but at most this long. It does not apply to rules with `at`.
     """
 
     keys: Positive = 10_000
@@ -235,6 +237,7 @@ class FoldingSettings(Settings, frozen=True):
     grace_ms: Annotated[int, Meta(ge=1, le=600_000)] | None = None
     conditions: Annotated[int, Meta(ge=0, le=1000)] = 500
     shared_lease_s: Positive = 3600
+    reconnect_grace_s: Annotated[int, Meta(ge=0, le=86_400)] = 120
 
 
 class ChainedCondition(Settings, frozen=True):

@@ -7,6 +7,7 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     client_requests    dispatches the frames of clients
     peer_messages      dispatches the messages of other slices and of the coordinator
     view_changes       applies view changes and recoveries
+    reloading          applies a reloaded configuration
     channel            reliable, ordered messages to other connection points
     records            the data classes for connections and sessions
     journal            batches disk writes, and defers actions until they are durable

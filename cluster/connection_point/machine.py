@@ -27,6 +27,7 @@ from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.connection_point.records import Connection
+from cluster.connection_point.reloading import Reloading, with_own_limits
 from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
@@ -70,7 +71,9 @@ class ConnectionPoint:
     """
 
     def __init__(self, slot: int, incarnation: int, config: Config, key: bytes = b"") -> None:
+        config = with_own_limits(config)
         parts = self.parts = Parts(slot, incarnation, config, key, self._gone)
+        self.reloading = Reloading(config, parts)
         self._clock = parts.clock
         self._membership = parts.membership
         self._table = parts.table
@@ -129,6 +132,7 @@ class ConnectionPoint:
             self._retire,
             self._forwarded,
             self._mqtt.system_topics.received,
+            self.reloading.apply,
         )
         self.counters = parts.counters
         self.answered = parts.answered

@@ -58,6 +58,7 @@ from cluster.messages import (
     ReferralQuotas,
     Relay,
     Relayed,
+    Reload,
     Resume,
     Retire,
     RetireDevice,
@@ -95,6 +96,7 @@ class PeerMessages:
         retire: Callable[[int], None],
         forwarded: ForwardedClients,
         metrics: Callable[[int, AboutMetrics], None],
+        reload: Callable[[Reload], None],
     ) -> None:
         self._parts = parts
         self._clock = parts.clock
@@ -108,6 +110,7 @@ class PeerMessages:
         self._retire = retire
         self._forwarded = forwarded
         self._metrics = metrics
+        self._reload = reload
 
     def take(self, peer: Peer, message: Message) -> None:
         parts, view_changes = self._parts, self._view_changes
@@ -148,6 +151,8 @@ class PeerMessages:
                 parts.condition_requests.answered(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
+            case Reload():
+                self._reload(message)
             case ReferralQuotas():
                 self._out.append(Send(peer, parts.login.referrals.set_quotas(message)))
             case Install():

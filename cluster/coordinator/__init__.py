@@ -37,6 +37,7 @@
     retirements        asks the connection points to delete a device's rule state
     conditions         distributes and starts conditions, and expires leases
     users              distributes the user list
+    reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points
     sinks              keeps the sink process's latest report
     requests           dispatches operator requests

@@ -82,6 +82,7 @@ class Arrivals:
         record.heard_ms = shared.now_ms
         record.connected, record.is_starting = True, False
         if record.accepts_clients:
+            self._roster.send_reload(peer)
             self._roster.send_definitions(peer)
             self._roster.send_users(peer)  # it has clients, and may have missed an update
         if join.client_address:

@@ -83,6 +83,10 @@ class ConditionKeeper:
         self._renewed_ms: dict[str, int] = {}
         self._retirements = Retirements()
 
+    def use(self, config: Config) -> None:
+        """Replace the configuration from which `start` loads the conditions."""
+        self._list.config = config
+
     def start(self) -> None:
         """Load the conditions from the configuration."""
         self._list.configure()

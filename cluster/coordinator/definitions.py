@@ -21,7 +21,7 @@ class DefinitionList:
 
     def __init__(self, stored: StoredState, config: Config) -> None:
         self._stored = stored
-        self._config = config
+        self.config = config
         self._users = 0, UsersDocument()
         self.by_name = stored.conditions
 
@@ -92,7 +92,7 @@ class DefinitionList:
         return permission
 
     def _check_limit(self, permission: Permission) -> None:
-        most = self._config.folding.conditions
+        most = self.config.folding.conditions
         if len(self.by_name) >= most:
             reason = f"the cluster has {most} conditions and shared rules, as many as folding.conditions allows"
             raise RefusedError(reason, code="too_many", limit=most)
@@ -104,10 +104,10 @@ class DefinitionList:
     def configure(self) -> None:
         """Synchronise the list with the configuration. Unchanged conditions keep their state."""
         for former in list(self.by_name.values()):
-            if former.kind == "configured" and former.name not in self._config.conditions:
+            if former.kind == "configured" and former.name not in self.config.conditions:
                 self.discard(former.name)
-        for name in self._config.conditions:
-            wanted, known = self._config.definition(name), self.by_name.get(name)
+        for name in self.config.conditions:
+            wanted, known = self.config.definition(name), self.by_name.get(name)
             if known is None or not _is_same(known, wanted) or known.is_stopped:
                 self._begin(wanted)
             elif known.kind != "configured":

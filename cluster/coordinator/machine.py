@@ -43,6 +43,7 @@ from cluster.coordinator.placement import Placement
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recoveries import Recoveries
+from cluster.coordinator.reloads import Reloads
 from cluster.coordinator.repairs import Repairs
 from cluster.coordinator.requests import FORWARDED, Autoscaler, OperatorRequests
 from cluster.coordinator.roster import Roster
@@ -90,6 +91,7 @@ from cluster.messages import (
     Rebuilt,
     Received,
     Referred,
+    Reloaded,
     Report,
     SeenLately,
     Send,
@@ -128,6 +130,8 @@ class Coordinator:
         self._stores_all_in = config.output.path if config.output.all else None
         if awaits_users:
             shared.stored.users = None
+        if cold:
+            shared.stored.reload = None
         placement = self._placement = Placement(shared, config)
         roster = self._roster = Roster(shared, placement)
         queries = self._queries = Queries()
@@ -150,8 +154,9 @@ class Coordinator:
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self.sinks = SinkReports(shared, config.sinks)
+        self.reloads = Reloads(shared, config, roster, conditions)
         self._requests = OperatorRequests(
-            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks
+            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads
         )
         self._cold = cold
         self._name = config.name
@@ -291,6 +296,8 @@ class Coordinator:
                 self._conditions.take(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
+            case Reloaded(version):
+                record.reload_version = version
             case Referred():
                 self._requests.referrals.reported(peer, message)
             case AskSeen() | SeenLately():

@@ -51,6 +51,8 @@ class SliceRecord:
     users_sent: int = 0
     users_version: int = 0
     """The user list version that this connection point has applied; `users_sent` is the latest sent to it."""
+    reload_sent: int = 0
+    reload_version: int = 0
     conditions_sent: int = 0
     conditions_version: int = 0
     counters: dict[str, int] = field(default_factory=dict)

@@ -12,6 +12,7 @@ from cluster.coordinator.drains import Drains
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.referrals import ReferralDistribution
+from cluster.coordinator.reloads import Reloads
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SinkReports
@@ -44,6 +45,7 @@ class OperatorRequests:
         conditions: ConditionKeeper,
         drains: Drains,
         sinks: SinkReports,
+        reloads: Reloads,
     ) -> None:
         self._shared = shared
         self._operations = operations
@@ -53,6 +55,7 @@ class OperatorRequests:
         self._conditions = conditions
         self._drains = drains
         self._sinks = sinks
+        self._reloads = reloads
         self.referrals = ReferralDistribution(shared)
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
@@ -85,6 +88,8 @@ class OperatorRequests:
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
+                case "configuration":
+                    document = self._reloads.answer(request.arguments)
                 case "users":
                     document = self._users.answer(request.arguments)
                 case _:

@@ -102,6 +102,7 @@ class Roster:
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].accepts_clients = True
+            self.send_reload(peer)
             self.send_definitions(peer)
             self.send_users(peer)
             self._shared.out.append(Send(peer, serve))
@@ -112,6 +113,13 @@ class Roster:
         if users is not None and record.users_sent != users.version:
             record.users_sent = users.version
             self._shared.out.append(Send(peer, users))
+
+    def send_reload(self, peer: Peer) -> None:
+        """Send the changes to the configuration to a connection point, unless this version was already sent."""
+        reload, record = self._shared.stored.reload, self._shared.records[peer]
+        if reload is not None and record.reload_sent != reload.version:
+            record.reload_sent = reload.version
+            self._shared.out.append(Send(peer, reload))
 
     def send_definitions(self, peer: Peer) -> None:
         """Send the condition list to a connection point, unless this version was already sent."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.coordinator.target import Slots, Target
-from cluster.messages import MATCHER, Definition, Install, Member, StoredSince, Users
+from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
 from cluster.view.assignment import Grid
 
 
@@ -62,6 +62,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """The cluster's id, which identifies it to linked clusters."""
     stored_since: StoredSince | None = None
     """Since when the cluster has run with `output.all`, or None if it does not."""
+    reload: Reload | None = None
+    """The changes to the configuration since the cluster started. Cleared on a cold start."""
 
     def note_output(self, path: str | None, now_us: int) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

@@ -269,11 +269,19 @@ class Fold:
         due_us = min(self._timers[0][0], self._sweep_us) if self._timers else self._sweep_us
         return self._skew_us + (min(due_us, self._waiting[0][0]) if self._waiting else due_us)
 
-    def pause(self, begin_us: int, end_us: int) -> None:
-        """Exclude an outage, when no reading could arrive, from the rule's silence and alarm timers."""
+    def pause(self, begin_us: int, end_us: int, grace_us: int = 0) -> None:
+        """Exclude an outage, when no reading could arrive, from the rule's silence and alarm timers.
+
+        Args:
+            grace_us: Extra time for each key's next reading before it is reported as silent. Ignored with `at`.
+        """
         length_us = end_us - begin_us
         if not length_us:
             return
+        if grace_us > 0 and self._event_time is None:
+            for key, row in self.rows.items():
+                if self._rule.postpone_silence(row, grace_us):
+                    self.table.rewrite(key)
         if self._event_time is not None or length_us < 0 or alarms_on_absence(self.query):
             self.step(length_us)
             self.clock_us = min(self.clock_us, end_us - self._skew_us)

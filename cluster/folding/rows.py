@@ -89,6 +89,9 @@ class FoldBudget:
         self.keys = self.size = 0
         self._max_keys, self._max_size, self._parent = max_keys, max_size, parent
 
+    def resize(self, max_keys: int, max_size: int) -> None:
+        self._max_keys, self._max_size = max_keys, max_size
+
     def add(self, keys: int, size: int) -> None:
         """Charge keys and bytes to this budget and its parent. Negative amounts release them."""
         self.keys += keys
@@ -173,6 +176,10 @@ class Rule:
 
     def postpone(self, row: Any, by_us: int) -> bool:
         """Postpone the key's silence and alarm deadlines after an outage, and return whether it had any."""
+        return False
+
+    def postpone_silence(self, row: Any, by_us: int) -> bool:
+        """Postpone the key's silence deadline until its next reading, and return whether it had one."""
         return False
 
     def hear(self, row: Any, at_us: int) -> bool:

@@ -47,8 +47,10 @@ class SilenceRule(Rule):
     def hear(self, row: SilenceRow, at_us: int) -> bool:
         if row.is_silent:
             return False
+        due_us = self.deadline(at_us, self._silent_us)
+        is_newest = at_us > row.heard_us and at_us >= self.pause[1]  # such a reading ends the grace after a restart
         row.heard_us = max(row.heard_us, at_us)
-        row.due_us = max(row.due_us, self.deadline(at_us, self._silent_us))
+        row.due_us = due_us if is_newest else max(row.due_us, due_us)
         return True
 
     def fire(self, row: SilenceRow, at_us: int) -> list[RuleResult]:
@@ -61,6 +63,9 @@ class SilenceRule(Rule):
             return False
         row.due_us += by_us
         return True
+
+    def postpone_silence(self, row: SilenceRow, by_us: int) -> bool:
+        return self.postpone(row, by_us)
 
     def is_empty(self, row: SilenceRow) -> bool:
         """Return False, because the key's state is needed to detect silence."""
@@ -133,6 +138,11 @@ class WatchedConditionRule(Rule):
     def postpone(self, row: WatchedRow, by_us: int) -> bool:
         """Postpone the deadlines of both the condition and the silence detector."""
         moved = self.condition.postpone(row.condition, by_us) | self.silence.postpone(row.silence, by_us)
+        row.due_us = min(row.silence.due_us, row.condition.due_us)
+        return moved
+
+    def postpone_silence(self, row: WatchedRow, by_us: int) -> bool:
+        moved = self.silence.postpone(row.silence, by_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return moved
 

@@ -19,6 +19,7 @@
     operators            operator requests and replies
     referrals            sending new subscribers to partner clusters
     users                distribution of users and permissions
+    reload               distribution of a reloaded configuration
     conditions           distribution and control of defined conditions
     events, instructions the inputs and outputs of state machines
 
@@ -200,6 +201,7 @@ from cluster.messages.publications import (
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
 from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
 from cluster.messages.relay import Relay, Relayed, SharedRuleSkipped
+from cluster.messages.reload import Reload, Reloaded, ReloadMessage
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
     ClientBegan,
@@ -279,6 +281,7 @@ AnyMessage = (
     | AttributeMessage
     | ReferralMessage
     | UsersMessage
+    | ReloadMessage
     | ConditionMessage
 )
 
@@ -444,6 +447,8 @@ __all__ = [
     "Referred",
     "Relay",
     "Relayed",
+    "Reload",
+    "Reloaded",
     "Renew",
     "ReplaceValid",
     "ReplacedValid",

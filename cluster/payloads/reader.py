@@ -70,12 +70,12 @@ class PayloadReader:
     """Converts topics and payloads to attributes."""
 
     __slots__ = (
+        "_devices",
         "_known",
         "_publication_bytes",
         "_rules",
         "attributes_max",
         "client_id",
-        "devices",
         "losses",
         "sparkplug",
         "string_bytes",
@@ -100,7 +100,7 @@ class PayloadReader:
         self.attributes_max = attributes
         self.string_bytes = string_bytes
         self._publication_bytes = publication_bytes
-        self.devices = devices
+        self._devices = [devices]  # in a list, so that `adopt_rules` reaches the readers of all clients
         self.losses = DecodingLosses()
         self.sparkplug = SparkplugDecoder()
         self.client_id = ""
@@ -121,6 +121,15 @@ class PayloadReader:
             setattr(reader, name, getattr(self, name))
         reader.user = None
         return reader
+
+    def adopt_rules(self, other: PayloadReader) -> None:
+        """Use another reader's rules and device table from now on, also in the readers of connected clients."""
+        self._rules[:], self._devices[:] = other._rules, other._devices
+        self._known.clear()
+
+    @property
+    def devices(self) -> DeviceTable | None:
+        return self._devices[0]
 
     @property
     def left_out(self) -> int:

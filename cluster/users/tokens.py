@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from cluster.config import Settings
-from cluster.errors import ConfigError
+from cluster.errors import ConfigError, install_hint
 from cluster.users.named_files import DamagedFileError
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
@@ -76,7 +76,7 @@ class TokenValidator:
         try:
             import jwt
         except ImportError:
-            raise ConfigError("keys: tokens need PyJWT: pip install 'kittiwake[tokens]'") from None
+            raise ConfigError(f"keys: tokens need PyJWT: {install_hint('tokens')}") from None
         unknown = sorted(set(settings.algorithms) - set(ALGORITHMS))
         if unknown or not settings.algorithms:
             raise ConfigError(f"algorithms: {', '.join(unknown) or 'none'}; known are {', '.join(ALGORITHMS)}")

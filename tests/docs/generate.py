@@ -236,7 +236,7 @@ PAGES = {
 
 TOPICS = {
     "reference/commands.md": (
-        Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top|web|ngsi|config|completion)"),
+        Topic("cluster", "Running a cluster", "kittiwake (demo|up|reload|stop|status|top|web|ngsi|config|completion)"),
         Topic("edge", "Running an edge", "kittiwake edge"),
         Topic("link", "Linking brokers", "kittiwake link"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -163,6 +164,32 @@ def test_the_second_standby_takes_over_when_the_coordinator_and_the_first_are_lo
     finally:
         for pid in filter(lives, (first["standby_pid"], first["pid"])):
             os.kill(pid, signal.SIGKILL)
+
+
+def test_reloaded_settings_move_with_the_coordinator(raylets, store_url, tmp_path):  # noqa: F811
+    settings = settings_for(raylets, store_url)
+    changed = settings | {"conditions": {"warm": "exists t then when t > 8 per all"}}
+    changed["web"] = {"port": 0, "title": "Fleet"}
+    one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", changed)
+    one.run("up", "--detach")
+    assert "applied web.title, conditions.warm" in other.run("reload")[0]
+
+    def shows_the_title(former_pid=None):
+        status = one.status()
+        url = status.get("environment", {}).get("web", {}).get("url")
+        if url is None or status["coordinator"]["pid"] == former_pid:
+            return False
+        with contextlib.suppress(OSError), urllib.request.urlopen(url + "about") as response:
+            return b"Fleet" in response.read()
+
+    wait_for(shows_the_title, "the page has the old title")
+    first = one.status()["coordinator"]["pid"]
+    os.kill(first, signal.SIGKILL)
+    wait_for(lambda: shows_the_title(first), "the next coordinator serves the old title")
+    assert "warm" in one.run("condition", "list")[0]
+    assert "web.title" in one.status()["file_differences"][0]
+    assert "web.title" not in other.run("up", "--detach")[1]
+    one.run("stop")
 
 
 def test_a_reloaded_sink_moves_with_the_coordinator(raylets, store_url, tmp_path):  # noqa: F811

@@ -84,6 +84,23 @@ def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
     assert changes(found + fold.advance(2000 * SECOND)) == told
 
 
+@pytest.mark.parametrize(
+    ("rule", "is_back", "expected"),
+    [
+        ("silent 300 per all", False, ["silent 1300"]),
+        ("silent 300 per all", True, ["silent 1030"]),
+        ("when x > 0 lasting 300 silent 400 per all", False, ["entered 900", "silent 1400"]),
+    ],
+)
+def test_the_grace_after_a_restart_delays_only_silence_and_ends_with_a_reading(rule, is_back, expected) -> None:
+    fold = Fold(parse_query(rule), 0)
+    found = fold.take(arrival_of(0, 0, {"x": 1}), {"x": 1}, 0)
+    fold.pause(120 * SECOND, 720 * SECOND, 400 * SECOND)
+    if is_back:
+        found += fold.take(arrival_of(1, 730, {"x": 1}), {"x": 1}, 730 * SECOND)
+    assert changes(found + fold.advance(2000 * SECOND)) == expected
+
+
 def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
     fold, day_us = Fold(parse_query("silent 10d per all"), 0), 86_400 * SECOND
     fold.take(arrival_of(0, 0, {}), {}, 0)

@@ -54,7 +54,7 @@ class NotificationIntake:
         writer: NotificationWriter,
         rule_keys: int,
     ) -> None:
-        self._rule_keys = rule_keys
+        self.rule_keys = rule_keys
         self._clock = clock
         self._table = table
         self._counters = counters
@@ -103,7 +103,7 @@ class NotificationIntake:
                     self._enqueue(session, results, exit_point, message, runs)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if any_results and session.durable is None and has_results(chunk.runs):
-                    session.outbox.allow_published_burst(chunk, self._rule_keys)
+                    session.outbox.allow_published_burst(chunk, self.rule_keys)
                 self._enqueue(session, chunk, exit_point, message, runs)
         self._tokens.received(exit_point, message)
 

@@ -25,7 +25,7 @@ import msgspec
 import numpy as np
 
 from cluster.conditions.definition import check_device
-from cluster.config import Config
+from cluster.config import Config, FoldingSettings
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.journal import Journal
@@ -118,6 +118,7 @@ class Folds:
         self._counters = counters
         settings = config.folding
         self._grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
+        self._reconnect_us = 1_000_000 * settings.reconnect_grace_s
         self._limits = FoldLimits(settings.keys, settings.parts, settings.forget_s * 1_000_000)
         self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
         self._budget = FoldBudget(settings.client_keys * 1000, settings.bytes)
@@ -150,6 +151,16 @@ class Folds:
             if budget.fill_with(needed - freed) > 1:
                 reason = f"the keys of 'expect' do not fit in the memory limit for rule state ({BYTES_SETTING})"
                 raise FilterError(reason, limit=self._client_bytes)
+
+    def set_limits(self, settings: FoldingSettings) -> None:
+        """Change the limits on keys and memory, also for the running rules."""
+        msgspec.structs.force_setattr(self._limits, "keys", settings.keys)  # all rules share this object
+        self._client_keys, self._client_bytes = settings.client_keys, settings.client_bytes
+        self._budget.resize(settings.client_keys * 1000, settings.bytes)
+        self._backlog_budget.resize(1, settings.bytes)
+        for for_rows, for_backlog in self._budgets.values():
+            for_rows.resize(settings.client_keys, settings.client_bytes)
+            for_backlog.resize(1, settings.client_bytes)
 
     def _new_budget(self) -> FoldBudget:
         return FoldBudget(self._client_keys, self._client_bytes, self._budget)
@@ -621,13 +632,17 @@ class Folds:
             self.schedule(folded)
 
     def _end_pause(self) -> None:
-        """End the outage after a restart, and postpone the durable rules' timers by its length."""
+        """End the outage after a restart, and postpone the durable rules' timers by its length.
+
+        Devices that retry with exponential backoff can take as long again to reconnect, so `silent` waits for that too.
+        """
         begin_us, self.away_since_us = self.away_since_us, 0
+        grace_us = min(self._clock.time_us - begin_us, self._reconnect_us)
         self.store.listens(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self._grace_us
         for folded in self._running():
             if folded.fold is not None and folded.recorder is not None and not _is_in_past(folded):
-                folded.fold.pause(begin_us, self._clock.time_us)
+                folded.fold.pause(begin_us, self._clock.time_us, grace_us)
                 folded.recorder.drop_steps()
                 self.store.changed(folded)
                 self.schedule(folded)

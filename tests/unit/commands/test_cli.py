@@ -82,7 +82,7 @@ def test_without_the_broker_it_says_which_extra(command: list[str], missing: str
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False)
     assert done.returncode == 1
     assert "needs the broker" in done.stderr
-    assert "pip install 'kittiwake[broker]'" in done.stderr
+    assert "pip install '.[broker]'" in done.stderr
     assert "Traceback" not in done.stderr
 
 

@@ -49,7 +49,9 @@ class Launched:
         self.left = 0
         self.broker: Any = Broker()
         monkeypatch.setattr(actors.launch, "launch", self._launch)
-        monkeypatch.setattr(actors.web.child, "web_child", lambda config, say: nullcontext(SimpleNamespace(url=PAGE)))
+        monkeypatch.setattr(
+            actors.web.child, "web_child", lambda config, say: nullcontext(SimpleNamespace(url=PAGE, update=None))
+        )
         monkeypatch.setattr(actors.sinks.supervisor, "running_sinks", lambda config, log: nullcontext())
         monkeypatch.setattr(actors.web.addresses, "new_key", lambda config: "KEY")
         monkeypatch.setattr(module, "WATCH_S", 0)

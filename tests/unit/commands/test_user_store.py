@@ -152,7 +152,7 @@ def test_errors_about_the_store_say_what_to_check_and_never_show_the_password(po
     for password in ("a@hunter2", "a/hunter2"):
         assert "percent-encode" in error_of(f"postgresql://kittiwake:{password}@127.0.0.1:{unused_port()}/x")
     monkeypatch.setitem(sys.modules, "actors.storage.postgres", None)
-    assert "pip install 'kittiwake[postgres]'" in error_of(url)
+    assert "pip install '.[postgres]'" in error_of(url)
 
 
 def test_an_idle_web_process_waits_for_a_slow_store_instead_of_using_old_users(monkeypatch):

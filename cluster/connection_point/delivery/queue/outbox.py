@@ -204,6 +204,13 @@ class Outbox(SessionQueue):
         """The maximum number of queued notifications, including the allowances for bursts."""
         return self._queue_messages
 
+    def grow(self, queue_messages: int, queue_bytes: int) -> None:
+        """Raise the limits to at least these values. They never fall, because admitted notifications stay admitted."""
+        messages, size = self._limits
+        self._limits = max(messages, queue_messages), max(size, queue_bytes)
+        self._queue_messages += self._limits[0] - messages
+        self._queue_bytes += self._limits[1] - size
+
     def _raise_limits(self, number: int, messages: int, size: int) -> None:
         available = BURST_TIMES * self._limits[1] - self._queue_bytes
         if available > 0:
