@@ -2,8 +2,9 @@
 
 Replacing keys have no compare-and-set, so one server must be the only writer. Its client has a fixed id and a durable
 session: a second server takes the session over, which ends the first. A server that was disconnected at that moment
-would return with outdated entities. Each server therefore stores a random token when it starts, and checks after every
-reconnection that the token is still its own.
+would return with outdated entities. Each server therefore stores a random token when it starts, and checks that the
+token is still its own: before every reconnection, which would take the session back and send its pending updates, and
+again afterwards, for a successor that started in between.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ from cluster.errors import ConnectionLostError, KittiwakeError, RejectedError
 from cluster.ngsi.errors import NgsiError
 
 Connect = Callable[..., Client]
-"""Returns a client, given a suffix for its client id and further arguments of `Client`."""
+"""Returns a client, given a suffix for its client id and further arguments of `local_client`."""
 
 WRITER: Final = "ngsi.writer"
 """The attribute that holds the token of the running server, or True in a placeholder."""
+_SUPERSEDED: Final = "the cluster's data were reset or changed by another server; start again"
 
 log = logging.getLogger("kittiwake")
 
@@ -37,11 +39,13 @@ class SupersededError(KittiwakeError):
 class Storage:
     """Reads and writes the records. `open_storage` creates it."""
 
-    def __init__(self, connect: Connect, writer: Client) -> None:
+    def __init__(self, connect: Connect) -> None:
         self.connect = connect
-        self.writer = writer
+        self.writer = connect("", durable=True, check=self._check_token)
         self.token = secrets.token_hex(8)
-        self._verified = writer.reconnections
+        self.has_stored_token = False
+        self._is_superseded = False
+        self._verified = 0
         self._verifying = asyncio.Lock()
         self._last_us = 0
 
@@ -64,6 +68,8 @@ class Storage:
 
     async def verify(self) -> None:
         """Check that this server is still the writer. Raises SupersededError, or ConnectionLostError."""
+        if self._is_superseded:
+            raise SupersededError(_SUPERSEDED)
         if self.writer.closed:
             try:
                 await self.writer
@@ -74,9 +80,14 @@ class Storage:
         while self._verified != self.writer.reconnections:
             async with self._verifying:
                 count = self.writer.reconnections
-                if self._verified != count and await self.load(WRITER) != [self.token]:
-                    raise SupersededError("the cluster's data were reset or changed by another server; start again")
+                if self._verified != count:
+                    await self._check_token()
                 self._verified = count
+
+    async def _check_token(self) -> None:
+        if self.has_stored_token and await self.load(WRITER) != [self.token]:
+            self._is_superseded = True
+            raise SupersededError(_SUPERSEDED)
 
     async def put(self, key: str, attributes: Mapping[str, Any], valid_for: float = math.inf) -> None:
         """Store a record, and return when it is on disk and in the queues of its subscribers."""
@@ -100,7 +111,8 @@ class Storage:
 @contextlib.asynccontextmanager
 async def open_storage(connect: Connect) -> AsyncIterator[Storage]:
     """Become the only writer. The token follows the predecessor's last publications, so a later load sees those."""
-    async with connect("", durable=True) as writer:
-        storage = Storage(connect, writer)
+    storage = Storage(connect)
+    async with storage.writer:
         await storage.put("ngsi#writer", {WRITER: storage.token})
+        storage.has_stored_token = True
         yield storage

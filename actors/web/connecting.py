@@ -7,7 +7,7 @@ import contextlib
 import random
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -87,12 +87,13 @@ def local_client(
     user: str | None = None,
     password: Password | None = None,
     client_id: str | None = None,
+    check: Callable[[], Awaitable[None]] | None = None,
     **options: Any,
 ) -> Client:
     """Return a client for the cluster whose data directory is on this machine, or whose store is configured.
 
     Each connection attempt asks the coordinator for a connection point, because their ports can change. `options`
-    are further arguments of `Client`.
+    are further arguments of `Client`. `check` runs before each attempt, which fails if it raises.
 
     Raises:
         KittiwakeError: The cluster is not running.
@@ -102,7 +103,7 @@ def local_client(
         read_run_file(config)
     if user is None and password is None and has_users(config):
         user, password = config.web.user, read_secret(config)
-    connector_to = partial(local_connector, config, user=None if password is None else user or "")
+    connector_to = partial(local_connector, config, user=None if password is None else user or "", check=check)
     return Client(
         [connector_to(None)],
         user=user,
@@ -125,7 +126,9 @@ def internal_client(config: Config, name: str, **options: Any) -> Client:
     return local_client(config, user=INTERNAL_USER, password=secret, client_id=client_id, **options)
 
 
-def local_connector(config: Config, address: str | None, user: str | None) -> Connector:
+def local_connector(
+    config: Config, address: str | None, user: str | None, check: Callable[[], Awaitable[None]] | None = None
+) -> Connector:
     """Return a connector to the connection point at `address`, or with None to any.
 
     Args:
@@ -135,6 +138,8 @@ def local_connector(config: Config, address: str | None, user: str | None) -> Co
         address = None  # the load balancer may be unreachable from here, or have another certificate
 
     async def connector(factory: Callable[[], asyncio.Protocol]) -> asyncio.Transport:
+        if check is not None:
+            await check()
         host, port = parse_address(address or await _any_address(config))
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
         if config.client_port.tls is not None:

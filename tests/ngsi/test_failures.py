@@ -59,6 +59,33 @@ def test_updates_and_notifications_continue_while_connection_points_are_replaced
     asyncio.run(run())
 
 
+def test_a_server_that_was_cut_off_does_not_displace_its_successor(tmp_path, monkeypatch):
+    async def run():
+        async with edge_broker(tmp_path) as broker, ngsi_api(broker.config) as first:
+            writer, healed = first.server._storage.writer, asyncio.Event()
+
+            async def password_once_healed(read=writer._connection._read_password):
+                await healed.wait()
+                return await read()
+
+            await first.upsert("R1", n=1)
+            monkeypatch.setattr(writer._connection, "_read_password", password_once_healed)
+            writer._channel.link.abort()
+            pending = asyncio.create_task(first.upsert("R1", n=2))
+            async with ngsi_api(broker.config) as second:
+                await second.upsert("R1", n=3)
+                healed.set()
+                await asyncio.wait([first.maintenance], timeout=PATIENCE_S)
+                assert "another server" in str(first.maintenance.exception())
+                await second.upsert("R2", n=4)
+            async with ngsi_api(broker.config) as third:
+                assert await third.ok("GET /v2/entities?options=values") == [[3], [4]]
+            pending.cancel()
+            await writer.close(timeout_s=0)
+
+    asyncio.run(run())
+
+
 def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
     async def run():
         sections = {"durable": {"queue_messages": 300}, "output": {"path": "output"}}
