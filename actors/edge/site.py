@@ -30,7 +30,7 @@ from cluster.language.tree import member_of
 from cluster.metrics.series import Series
 from cluster.readings.devices import with_devices
 from cluster.uplink.metrics import uplink_series
-from cluster.uplink.privacy.results import definitions_of, with_private_input_excluded
+from cluster.uplink.privacy.results import definitions_of, with_definitions, with_private_input_excluded
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
 from cluster.users.names import INTERNAL_USER
@@ -60,6 +60,7 @@ class Site:
         self._first_rules = self.rules.settings or PrivacySettings()
         self._gateway: Gateway | None = None
         self.config = config
+        self._given_conditions = config.conditions
         if settings.upstream is not None:
             if config.is_detached:
                 raise ConfigError("upstream: a cluster with store.url and ray.address forwards with `kittiwake link`")
@@ -99,6 +100,8 @@ class Site:
         resolve = partial(local_connector, config, user=None if config.ray.address is None else INTERNAL_USER)
         secret = internal_secret(bytes.fromhex(run.secret))
         compile_rules, readings = self.privacy_compiler(site_salt(config.directory)), self._first_rules.readings
+        generations = {one["name"]: one["generation"] for one in await admin.conditions()}
+        running = {name: replace(one, generation=generations[name]) for name, one in definitions_of(config).items()}
         gateway = running_gateway(
             name=name,
             directory=config.directory,
@@ -110,6 +113,7 @@ class Site:
             privacy=self.rules.compiled(compile_rules),
             scope={ALL: "true", NONE: None}.get(readings, readings),
             also=[text_of(member_of(NAME_ATTRIBUTE, config.conditions))] if config.conditions else [],
+            select=partial(with_definitions, running=running),
             home_prefix=f"{INTERNAL_USER}/",
         )
         async with contextlib.AsyncExitStack() as stack:
@@ -129,6 +133,9 @@ class Site:
                 raise KittiwakeError(f"the uplink cannot subscribe: {'; '.join(up.status().problems)}") from None
             for line in (f"forwarding to {upstream.url}; `kittiwake edge status` shows the uplink", *self._problems()):
                 report(line)
+            for one, text in config.conditions.items():
+                if text != self._given_conditions[one] and not running[one].of:
+                    report(f"condition {one!r} skips what `never` withholds, also for local subscribers")
             yield
 
     def _problems(self) -> list[str]:

@@ -6,7 +6,7 @@ Each one skips what the other has published, so nothing returns to where it came
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -58,6 +58,7 @@ async def running_gateway(
     privacy: PrivacyRules | None,
     scope: str | None = "true",
     also: Sequence[str] = (),
+    select: Callable[[Reading], Reading] = lambda reading: reading,
     home_prefix: str = "",
 ) -> AsyncIterator[Gateway]:
     """Connect the broker at `home` to the one upstream while the context lasts.
@@ -66,6 +67,7 @@ async def running_gateway(
         prefix: The topic levels under which the gateway's topics appear upstream, or "".
         scope: The filter for the local readings that may be forwarded, or None if none may.
         also: Filters for publications that go only to subscriptions that name them, such as the results of conditions.
+        select: Converts each local reading before it is stored.
         home_prefix: Text to put before HOME_IDS.
 
     Raises:
@@ -74,7 +76,9 @@ async def running_gateway(
     """
     prefix = topic_prefix(prefix)
     dialer, client_id = Dialer.to(upstream), upstream_id(name, upstream)
-    sender = PublishingDestination(client_id, compress=outbox.compress, asks_interest=outbox.send == "wanted")
+    sender = PublishingDestination(
+        client_id, compress=outbox.compress, asks_interest=outbox.send == "wanted", edge=name
+    )
     receiver = PublishingDestination(home_prefix + HOME_IDS[1], compress=False, asks_interest=False)
     try:
         commands = SubscribingSource(f"{client_id}/down", None, also=down.filters)
@@ -82,7 +86,7 @@ async def running_gateway(
         raise ConfigError(f"down: {error}") from error
 
     def from_here(reading: Reading) -> Reading | None:
-        return None if reading.publisher == receiver.client_id else reading
+        return None if reading.publisher == receiver.client_id else select(reading)
 
     def from_elsewhere(reading: Reading) -> Reading | None:
         return None if reading.publisher == commands.publisher.removesuffix("/down") else reading

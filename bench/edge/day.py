@@ -38,6 +38,7 @@ from bench.edge.device import ExactlyOnceDevice
 from bench.edge.sites import Line, until
 from cluster import Client, connect
 from cluster.client.address import parse_url
+from cluster.uplink.settings import OutboxSettings
 from cluster.wire.codec import FrameReader, decode_client_frame, encode_frame
 from cluster.wire.compression import Decompressor
 from cluster.wire.frames import Compressed
@@ -76,7 +77,9 @@ class Day:
 
     async def _start_gateway(self) -> None:
         upstream = {"url": f"kittiwake://{LOOPBACK}:{self._line.port}"}
-        command = command_process("edge", self._house, name="house", upstream=upstream, privacy=PRIVACY, **self._ports)
+        outbox = {"grace": OutboxSettings().grace_s * self._options.seconds / DAY_S}  # compressed like the cuts
+        sections = {"upstream": upstream, "outbox": outbox, "privacy": PRIVACY, **self._ports}
+        command = command_process("edge", self._house, name="house", **sections)
         self._gateway, self._gateway_url = await self._stack.enter_async_context(command)
 
     async def _start(self) -> None:

@@ -176,7 +176,7 @@ class ConditionKeeper:
 
     def _described(self, one: Definition) -> dict[str, Any]:
         homes = self._shared.sessions.kept_at(PUBLISHER_PREFIX + one.name)
-        fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason")
+        fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
         return {field: getattr(one, field) for field in fields} | {"connection_point": homes[-1] if homes else None}
 
     def tick(self) -> None:

@@ -8,6 +8,7 @@
     client        what the two ends share if they speak Kittiwake's protocol
     source        the durable subscriber
     destination   the announcing publisher
+    interest      what the destination wants, and what it wanted before an outage
     forms         converts a reading between its received, stored and sent forms
     dating        corrects the times of a gateway whose clock is wrong
     store         what the outbox keeps on disk, and the interface of the disk

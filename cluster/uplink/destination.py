@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from cluster.errors import FilterError
+from cluster.interest.cards import encode_details
 from cluster.language import parse
 from cluster.language.normal import NormalForm
 from cluster.uplink.client import ProtocolClient
@@ -41,15 +42,23 @@ class PublishingDestination(ProtocolClient, Destination):
         compress: Compress the frames if the broker supports it.
         asks_interest: Announce the readings, in order to learn what the broker's subscribers want.
         announces: A filter that every forwarded reading satisfies.
+        edge: The name under which a gateway is listed among the broker's sources while it is connected.
     """
 
     def __init__(
-        self, client_id: str, *, compress: bool = True, asks_interest: bool = True, announces: str = "true"
+        self,
+        client_id: str,
+        *,
+        compress: bool = True,
+        asks_interest: bool = True,
+        announces: str = "true",
+        edge: str = "",
     ) -> None:
         super().__init__(client_id)
         self._compresses = compress
         self._asks_interest = asks_interest
         self._announces = announces
+        self._edge = edge
         self._logins = 0
         self._is_answered = False
         self._round = 0
@@ -71,7 +80,12 @@ class PublishingDestination(ProtocolClient, Destination):
 
     @property
     def credit(self) -> int:
-        return max(self._window - len(self._sizes), 0) if self.is_open and self.closing is None else 0
+        if not self.is_open or self.closing is not None:
+            return 0
+        credit = self._window - len(self._sizes)
+        if self._sizes:  # an estimate by the mean size, so that few readings are prepared in vain
+            credit = min(credit, len(self._sizes) * (self._window_bytes - self._flight_bytes) // self._flight_bytes)
+        return max(credit, 0)
 
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
         batch: list[tuple[bytes, str]] = []
@@ -125,7 +139,7 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def disconnected(self) -> None:
         super().disconnected()
-        self.knows_interest = self._is_answered = False
+        self.knows_interest = self.reports_interest = self._is_answered = False
         self._round, self._renewing_us = 0, None
         self._sent = self._flight_bytes = 0
         self._sizes.clear()
@@ -160,7 +174,9 @@ class PublishingDestination(ProtocolClient, Destination):
             self._compressor = Compressor() if self._compresses and frame.decompresses else None
             self._announce(frame, uptime_us)
         elif isinstance(frame, frames.InterestChanged):
-            self.interest, self.interest_note, self._is_answered = _interest_of(frame), frame.warning, True
+            if self._asks_interest:
+                self.interest, self.reports_interest = _interest_of(frame), frame.known
+                self.interest_note, self._is_answered = frame.warning, True
             self._round = frame.round or self._round
         elif isinstance(frame, frames.LeaseRenewed) and self._renewing_us is not None:
             self._renewed_us, self._renewing_us = self._renewing_us, None
@@ -171,15 +187,20 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def _announce(self, welcome: frames.Welcome, uptime_us: int) -> None:
         self._logins += 1
-        if self._asks_interest and welcome.interest:
+        if welcome.interest and (self._asks_interest or self._edge):
             self._renewed_us = uptime_us
-            lease_ms = LEASE_US // 1000
             self._write(
                 frames.Advertise(
-                    0, self._announces, others=True, lease_ms=lease_ms, detail=True, generation=self._logins
+                    0,
+                    self._announces,
+                    others=True,
+                    lease_ms=LEASE_US // 1000,
+                    detail=self._asks_interest,
+                    generation=self._logins,
+                    card=encode_details({"edge": self._edge, "cut_s": round(self.cut_s)} if self._edge else {}),
                 )
             )
-        else:
+        if not (welcome.interest and self._asks_interest):
             self.interest, self._is_answered = EVERYTHING, True
             self.interest_note = "the broker is too old to report its interest" * self._asks_interest
 

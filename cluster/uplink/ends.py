@@ -112,6 +112,10 @@ class Destination(End):
         """Whether `interest` is current. Otherwise no reading is numbered or discarded."""
         self.interest: NormalForm | None = EVERYTHING
         """What the broker's subscribers wanted when it was last heard, or None for nothing."""
+        self.reports_interest = False
+        """Whether `interest` is the broker's answer. Otherwise everything is assumed to be wanted."""
+        self.cut_s = 0.0
+        """How long the present or the last outage has lasted. The uplink sets it."""
         self.interest_note = ""
         """Why the broker reports less about its interest than it could, for the status."""
         self.acknowledged = 0

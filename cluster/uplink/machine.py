@@ -17,12 +17,12 @@ from __future__ import annotations
 
 from collections import deque
 
-from cluster.language import decode_normal, encode_normal, normal_matches, tree_of_normal
+from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
-from cluster.language.printer import text_of
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, Destination, End, Source
 from cluster.uplink.forms import NOTICE, Route
+from cluster.uplink.interest import UpstreamInterest
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.uplink.settings import OutboxSettings
@@ -72,9 +72,7 @@ class Uplink:
         self._limit_bytes, self._age_us = settings.limit_bytes, settings.age_s * 1e6
         self._now, self._now_us = now, now.wall_us
         """The machine's clocks at the start of the turn, and the time on the clock by which the readings are dated."""
-        self._interest = _decoded(outbox.state.interest)
-        """What the destination wanted when it was last heard."""
-        self._interest_text = _text(self._interest)
+        self._interest = UpstreamInterest(outbox.state, settings.grace_s)
         self._asked: tuple[NormalForm | None, PrivacyRules | None] | None = None
         """The interest and rules from which the source's subscription was derived."""
         self._sent = 0
@@ -100,8 +98,11 @@ class Uplink:
 
     def disconnected(self, end: End) -> None:
         """Handle the end of a connection to the source or the destination."""
+        is_planned = end.closing == ""
         end.disconnected()
         if end is self.destination:
+            if not is_planned:
+                self._interest.lose()
             self._sent, self._was_connected = 0, False
             self._withdrawing.clear()
 
@@ -147,23 +148,25 @@ class Uplink:
 
     def _observe(self) -> None:
         dating, destination = self._outbox.dating, self.destination
+        before_us = dating.times.running_us
         dating.observe(self._now)
         if destination.is_open:
             dating.times.contact_us = dating.times.running_us
             dating.learn(destination.clock_offset_us, destination.clock_error_us)
+        else:
+            destination.cut_s = (dating.times.running_us - dating.times.contact_us) / 1e6
         if self._route.corrects_clock:
             self._now_us = dating.now_us
         else:
             offset_us = self.source.clock_offset_us
             self._now_us = self._now.wall_us if offset_us is None else self._now.uptime_us + offset_us
-        if destination.knows_interest and destination.interest != self._interest:
-            self._interest, self._swept = destination.interest, 0
-            self._interest_text = _text(self._interest)
+        if self._interest.observe(destination, dating.times.running_us - before_us):
+            self._swept, self._asked = 0, None
 
     def _write(self, prepared: list[Reading], *, takes: bool) -> bool:
         outbox, source, destination = self._outbox, self.source, self.destination
         with outbox.transaction():
-            outbox.state.interest = _encoded(self._interest)
+            self._interest.save(outbox.state)
             self._settle()
             if destination.is_open and not self._was_connected:
                 outbox.state.backlog_upto = outbox.state.last_place
@@ -305,8 +308,11 @@ class Uplink:
     def _must_wait(self, form: Leaves | Withheld | None) -> bool:
         withdrawals = self._outbox.state.withdrawals
         # A withdrawal may be repeated, so its key's next reading must wait for the answer.
-        is_held = type(form) is Leaves and (form.not_before_us > self._now_us or form.reading.key in withdrawals)
+        is_held = type(form) is Leaves and (self._is_early(form) or form.reading.key in withdrawals)
         return is_held or len(withdrawals) >= self._settings.window
+
+    def _is_early(self, form: Leaves) -> bool:
+        return form.not_before_us > self._now_us or self._interest.awaits(form.reading.attributes)
 
     def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> None:
         """Number up to `limit` of these readings and discard the unwanted ones."""
@@ -374,7 +380,8 @@ class Uplink:
         settings = self._settings
         if settings.send == "all" or ((reading.key or reading.valid_for_ms) and settings.retained == "always"):
             return True
-        return self._interest is not None and normal_matches(self._interest, reading.attributes)
+        wanted = self._interest.wanted
+        return wanted is not None and normal_matches(wanted, reading.attributes)
 
     # The ends -----------------------------------------------------------------------------------------------------
 
@@ -405,7 +412,7 @@ class Uplink:
             form = self._form(one.entry, is_replaced=one.is_replaced)
             if not isinstance(form, Leaves):
                 self._blanks[one.sequence] = _outcome(form)
-            elif form.not_before_us > self._now_us:
+            elif self._is_early(form):
                 break
             readings.append(form.reading if isinstance(form, Leaves) else None)
         return readings
@@ -415,7 +422,7 @@ class Uplink:
         if self._settings.send == "all" or (self.source.keeps_all and not self.destination.knows_interest):
             interest: NormalForm | None = EVERYTHING
         else:
-            interest = self._interest
+            interest = self._interest.wanted
             if not self.destination.knows_interest:
                 return
         if self._asked != (interest, self._privacy):
@@ -445,9 +452,9 @@ class Uplink:
             trouble="" if destination.is_open else destination.trouble,
             source_connected=source.is_open,
             problems=list(filter(None, problems)),
-            interest=self._interest_text,
+            interest=self._interest.text,
             interest_is_current=destination.knows_interest,
-            interest_note=destination.interest_note,
+            interest_note=(destination.knows_interest and self._interest.note()) or destination.interest_note,
             waiting=state.waiting,
             waiting_bytes=state.waiting_bytes,
             limit_bytes=self._limit_bytes,
@@ -473,18 +480,3 @@ def _outcome(form: Leaves | Withheld | None) -> str:
 
 def _with_prefix(counts: dict[str, int], prefix: str) -> dict[str, int]:
     return {name.removeprefix(prefix): count for name, count in counts.items() if name.startswith(prefix)}
-
-
-def _encoded(interest: NormalForm | None) -> bytes | None:
-    return None if interest is None else b"" if interest == EVERYTHING else encode_normal(interest)
-
-
-def _decoded(interest: bytes | None) -> NormalForm | None:
-    return None if interest is None else decode_normal(interest) if interest else EVERYTHING
-
-
-def _text(interest: NormalForm | None) -> str | None:
-    if interest is None:
-        return None
-    tree = tree_of_normal(interest)
-    return "true" if tree is None else text_of(tree)

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 import msgspec
 
 from cluster.language.normal import NormalForm
+from cluster.messages import Definition
 from cluster.wire.content import Content
 
 
@@ -31,6 +32,8 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
     """By how much `time_us` may be wrong, if the clock could not be corrected."""
     is_notice: bool = False
     """Whether this only reports that an SDK client has withdrawn the key, and is no reading of its own."""
+    computed_by: tuple[Definition, ...] = ()
+    """For a condition's result, that condition and those that it consumes, as they were defined at the time."""
 
     @property
     def is_withdrawal(self) -> bool:

@@ -14,6 +14,7 @@ from cluster.config.base import Settings
 from cluster.duration import seconds_of
 
 OUTBOX_BYTES_MIN = 1000
+GRACE_S_MAX = 86_400
 _SIZE = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(?:([kKMGT])(i?))?B?\s*")
 
 
@@ -51,6 +52,8 @@ class OutboxSettings(Settings, frozen=True):
     upstream stores them.
     retained: `always` sends retained readings even if nobody wants them yet, because a subscriber may come later.
     `wanted` treats them like other readings.
+    grace: After an outage, how long the backlog waits for the subscribers that wanted it before, because they may
+    reconnect later than the uplink. 0 turns this off.
     window: Maximum readings sent and not yet acknowledged. A backlog drains at up to one window per round trip.
     compress: false sends the readings uncompressed.
     """
@@ -61,6 +64,7 @@ class OutboxSettings(Settings, frozen=True):
     backlog: Literal["first", "beside"] = "first"
     send: Literal["wanted", "all"] = "wanted"
     retained: Literal["always", "wanted"] = "always"
+    grace: float | str = "30s"
     window: Annotated[int, Meta(ge=1, le=8192)] = 8192
     compress: bool = True
 
@@ -69,6 +73,8 @@ class OutboxSettings(Settings, frozen=True):
             raise ValueError(f"bytes: {self.bytes!r} is less than {OUTBOX_BYTES_MIN} bytes; add a unit, as in 500MB")
         if not self.age_s > 0:
             raise ValueError(f"age: {self.age!r} is not longer than 0 seconds")
+        if not 0 <= self.grace_s <= GRACE_S_MAX:
+            raise ValueError(f"grace: {self.grace!r} is not between 0 seconds and a day")
 
     @property
     def limit_bytes(self) -> int:
@@ -83,6 +89,10 @@ class OutboxSettings(Settings, frozen=True):
     @property
     def age_s(self) -> float:
         return seconds_of(self.age, "age")
+
+    @property
+    def grace_s(self) -> float:
+        return seconds_of(self.grace, "grace")
 
 
 class DownSettings(Settings, frozen=True):

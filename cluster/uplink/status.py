@@ -26,7 +26,7 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The filter for what is wanted upstream, as last heard, or None for nothing."""
     interest_is_current: bool
     interest_note: str = ""
-    """Why upstream reports less about its interest than it could."""
+    """Which subscribers the uplink waits for, or why upstream reports less about its interest than it could."""
     waiting: int
     waiting_bytes: int
     limit_bytes: int

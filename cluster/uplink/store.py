@@ -73,6 +73,8 @@ class State(msgspec.Struct, array_like=True):
     """How many readings have had each outcome (`status.py`)."""
     last_loss: tuple[int, str] | None = None
     """The running time and the description of the latest loss or refusal."""
+    awaited: bytes | None = None
+    """The interest whose subscribers a restarted uplink waits for (`interest.py`), encoded like `interest`."""
 
 
 class Store(Protocol):

@@ -2,15 +2,18 @@
 
 A result is computed from readings, so it could reveal what the rules hold back: a mean includes the readings that
 `never` withholds, and `per name` repeats a removed attribute as `key`. The edge therefore excludes `never` from the
-input of the conditions whose results leave, and refuses conditions that would copy private values.
+input of the conditions whose results leave, and refuses conditions that would copy private values. A result
+waits in the outbox with the definitions that computed it, so it is checked against the rules in force when it leaves.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from zlib import crc32
 
 from msgspec.structs import replace
 
+from cluster.conditions.runner import generation_of
 from cluster.config import Config
 from cluster.errors import FilterError
 from cluster.folding.needs import key_needs, value_needs
@@ -24,6 +27,8 @@ from cluster.language.tree import And, Not, Tree, all_of
 from cluster.messages import Definition
 from cluster.uplink.privacy.names import Names
 from cluster.uplink.privacy.settings import PrivacySettings
+from cluster.uplink.reading import Reading
+from cluster.wire.results import PUBLISHER_PREFIX
 
 
 def definitions_of(config: Config) -> dict[str, Definition]:
@@ -35,20 +40,45 @@ def with_private_input_excluded(config: Config, settings: PrivacySettings) -> Co
 
     A condition that would have no input left stays unchanged, and `refusal_of` reports it.
     """
-    if settings.never is None:
+    definitions = definitions_of(config)
+    released = {source for name in settings.results for source in _sources(name, definitions)} & definitions.keys()
+    if settings.never is not None:
+        allowed = Not(parse(settings.never).tree)
+        for one in released:
+            if not definitions[one].of and not _excludes(definitions[one], allowed):
+                config = _narrowed(config, definitions[one], allowed)
+    definitions = definitions_of(config)
+    for one in released:
+        if definitions[one].of:
+            # The test is always true. Its name changes with the sources, which restarts the condition and so discards
+            # the state that it has computed from their earlier results.
+            texts = [definitions[source].text for source in _sources(one, definitions) if source in definitions]
+            config = _narrowed(config, definitions[one], parse(f"missing sources_{crc32(repr(texts).encode()):x}").tree)
+    return config
+
+
+def _narrowed(config: Config, definition: Definition, test: Tree) -> Config:
+    name, given = definition.name, config.conditions[definition.name]
+    text = replace(definition, filter=text_of(all_of((parse(definition.filter, WIDEST_LIMITS).tree, test)))).text
+    narrowed = text if isinstance(given, str) else replace(given, filter=text)
+    candidate = replace(config, conditions=config.conditions | {name: narrowed})
+    try:
+        candidate.definition(name)
+    except FilterError:
         return config
-    definitions, conditions = definitions_of(config), dict(config.conditions)
-    allowed = Not(parse(settings.never).tree)
-    for one in {source for name in settings.results for source in _sources(name, definitions)}:
-        if one in definitions and not definitions[one].of and not _excludes(definitions[one], allowed):
-            narrowed = text_of(all_of((parse(definitions[one].filter).tree, allowed)))
-            candidate = replace(config, conditions={one: f"{narrowed} then {definitions[one].rule}"})
-            try:
-                candidate.definition(one)
-            except FilterError:
-                continue
-            conditions[one] = candidate.conditions[one]
-    return replace(config, conditions=conditions)
+    return candidate
+
+
+def with_definitions(reading: Reading, running: Mapping[str, Definition]) -> Reading:
+    """Record in a result how it was computed, so that later rules can check it. Other readings stay unchanged.
+
+    A result of an earlier generation than the `running` one gets no record, and never leaves.
+    """
+    if reading.publisher.startswith(PUBLISHER_PREFIX):
+        name = reading.publisher.removeprefix(PUBLISHER_PREFIX)
+        if name in running and generation_of(reading.instance) >= running[name].generation:
+            reading.computed_by = tuple(running[source] for source in _sources(name, running) if source in running)
+    return reading
 
 
 def refusal_of(

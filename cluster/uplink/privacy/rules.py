@@ -19,6 +19,7 @@ from cluster.messages import Definition
 from cluster.mqtt.publishing import retained_key
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import TopicMeaning
+from cluster.uplink.forms import LOCAL_STATE
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
 from cluster.uplink.privacy.names import Names, nested_views, paths_of
 from cluster.uplink.privacy.payloads import checked_content, is_json_document, is_payload_copy, masked
@@ -30,6 +31,7 @@ from cluster.wire.results import HIDDEN, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, rese
 EXPLANATIONS: Final = {
     "readings": "`readings` does not include it",
     "results": "it is the result of a condition that `results` does not release",
+    "redefined": "it is the result of an earlier definition of a condition, which may reveal what the rules hide",
     "never": "`never` is true for it",
     "unknown": "`never` is unknown for it, because an attribute is missing or has another type",
     "coarsen": "an attribute of `coarsen` is not a number, a whole place or a time",
@@ -42,7 +44,6 @@ EXPLANATIONS: Final = {
 TOPIC: Final = "topic"
 PUBLISHER_NAMES: Final = ("edge.publisher", "origin.publisher")
 RESULT_TIMES: Final = ("at", "since")
-INTERNAL_NAMES: Final = frozenset({"ngsi.writer", "ngsi.subscription"})
 INTERNAL_KEYS: Final = ("ngsi#writer", "ngsi#subscription#")
 """The retained publications in which the NGSI server keeps its token, and subscriptions with their credentials."""
 KEY_BYTES: Final = 16
@@ -84,20 +85,16 @@ class Privacy:
         self._hides_publisher = any(name in self._without for name in PUBLISHER_NAMES) or (
             self._only is not None and not any(name in self._only for name in PUBLISHER_NAMES)
         )
-        definitions, hidden = conditions or {}, Names((*settings.without, *settings.set))
-        found = {name: refusal_of(name, definitions, self._never, hidden, self._coarsened) for name in settings.results}
-        self.refusals = {name: reason for name, reason in found.items() if reason}
-        self._result_names = {
-            name: reserved_names(name) | {one.name for one in query_of(definitions[name]).show or ()}
-            for name in found.keys() - self.refusals.keys()
-        }
-        """The attributes that each released condition computes, which `only` keeps."""
+        self._hidden = Names((*settings.without, *settings.set))
+        self.refusals = {name: why for name in settings.results if (why := self._refusal(name, conditions or {}))}
+        self._computed: dict[tuple[Definition, ...], frozenset[str] | None] = {(): None}
+        """A cache of `_computed_names`."""
 
     def apply(self, reading: Reading) -> Leaves | Withheld:
         """Return what may leave of a reading, which is changed in place, or the label of the rule that withholds it."""
         if reading.publisher.startswith(PUBLISHER_PREFIX):
             return self._apply_to_result(reading)
-        if reading.key.startswith(INTERNAL_KEYS) or not INTERNAL_NAMES.isdisjoint(reading.attributes):
+        if reading.key.startswith(INTERNAL_KEYS) or not LOCAL_STATE.isdisjoint(reading.attributes):
             return Withheld("internal")
         if not self._has_rules:
             return Leaves(reading)
@@ -138,8 +135,10 @@ class Privacy:
     def _apply_to_result(self, reading: Reading) -> Leaves | Withheld:
         """Turn a condition's result into an ordinary reading. Its input was checked, so `never` may be unknown."""
         name = reading.publisher.removeprefix(PUBLISHER_PREFIX)
-        if name not in self._result_names:
+        if name not in self.settings.results:
             return Withheld("results")
+        if (computed := self._computed_names(reading.computed_by)) is None:
+            return Withheld("results" if name in self.refusals else "redefined")
         if True in self._never_verdicts(reading.attributes):
             return Withheld("never")
         reading.attributes.pop(SCOPE_ATTRIBUTE, None)
@@ -148,7 +147,19 @@ class Privacy:
                 reading.attributes[one] = interval_start_s(reading.attributes[one], self._interval_s)
         # The key's generation is left out, so that a redefined condition replaces its former results.
         reading.key = reading.key and self._hashed(f"{name}/{reading.key.rpartition('/')[2]}")
-        return self._changed(reading, self._result_names[name])
+        return self._changed(reading, computed)
+
+    def _refusal(self, name: str, definitions: Mapping[str, Definition]) -> str:
+        return refusal_of(name, definitions, self._never, self._hidden, self._coarsened)
+
+    def _computed_names(self, computed_by: tuple[Definition, ...]) -> frozenset[str] | None:
+        """Return the attributes that a condition computes, which `only` keeps, or None if its results must stay."""
+        if computed_by not in self._computed:
+            own = computed_by[0]
+            names = reserved_names(own.name) | {one.name for one in query_of(own).show or ()}
+            is_refused = self._refusal(own.name, {one.name: one for one in computed_by})
+            self._computed[computed_by] = None if is_refused else names
+        return self._computed[computed_by]
 
     def _changed(self, reading: Reading, computed: frozenset[str]) -> Leaves | Withheld:
         """Apply the rules that change a reading. `computed` names the attributes that a condition has computed."""

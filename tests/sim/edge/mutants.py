@@ -99,7 +99,7 @@ def interest_on_raw_values():
         return original(uplink, entry, **named)
 
     def is_wanted(uplink, _):
-        return uplink._interest is not None and normal_matches(uplink._interest, uplink.raw.attributes)
+        return normal_matches(uplink._interest.wanted or (), uplink.raw.attributes)
 
     return together(wrapped(Uplink, "_form", form), patch.object(Uplink, "_is_wanted", is_wanted))
 

@@ -148,7 +148,14 @@ class SimulatedLink:
         world, (source, destination) = self.world, self.cities
         ends = Link(source.cluster.id, f"city-{destination.number}", LinkOptions()).to_cluster()
         self.machine = Uplink(
-            *(self.outbox, OutboxSettings(window=8), ends.route, ends.source, ends.destination, NoPrivacyRules()),
+            *(
+                self.outbox,
+                OutboxSettings(window=8, grace=1),
+                ends.route,
+                ends.source,
+                ends.destination,
+                NoPrivacyRules(),
+            ),
             instance=world.chance.getrandbits(63),
             boot_id="boot",
             now=world.now,

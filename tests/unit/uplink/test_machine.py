@@ -153,6 +153,42 @@ def test_a_subscriber_that_comes_during_a_cut_gets_what_was_measured_since_the_l
     assert [one["n"] for one in newcomer.received] == [2]
 
 
+def restarted_upstream(**outbox):
+    """Return a site with a backlog, whose upstream has restarted and has no subscribers yet."""
+    site = Site("n >= 0", **outbox)
+    site.process.cut(silently=True)
+    site.publish([0])  # it is numbered, and in flight
+    site.process.cut()
+    site.process.lines[site.process.machine.destination].is_closed = True
+    site.publish([1, -1, 2])
+    site.process.upstream = site.city = Broker(site.clock)
+    site.clients.remove(site.reader)
+    site.reconnect()
+    return site
+
+
+@pytest.mark.parametrize("fault", ["none", "cut", "restart"])
+def test_the_backlog_waits_for_a_subscriber_that_reconnects_after_the_uplink(fault):
+    site = restarted_upstream()
+    assert "for the subscribers of n >= 0 to return" in status_lines(site.status)[1]
+    if fault != "none":
+        site.process.cut() if fault == "cut" else site.process.restart()
+        site.reconnect()
+    site.reader = Subscriber(site.city, "reader", "n >= 0", durable=False)
+    site.clients.append(site.reader)
+    site.run(3)
+    assert (site.numbers, site.status.unwanted, site.status.interest_note) == ([0, 1, 2], 1, "")
+
+
+def test_the_grace_period_ends_although_the_line_breaks_again_and_again():
+    site = restarted_upstream(grace=5)
+    assert site.status.waiting == 3
+    for _ in range(3):
+        site.process.cut()
+        site.reconnect()
+    assert (site.status.waiting, site.status.unwanted) == (0, 3)
+
+
 class Sleeper(Client):
     """A local source that only follows the interest."""
 

@@ -6,9 +6,11 @@ import json
 import random
 
 import cbor2
+import msgspec
 import pytest
 
 from actors.ngsi.storage import WRITER
+from cluster.conditions.runner import new_instance
 from cluster.config import config_from, settings_from
 from cluster.errors import ConfigError
 from cluster.language.filter import parse
@@ -17,7 +19,7 @@ from cluster.language.normal import NOTHING
 from cluster.ngsi.publication import SUBSCRIPTION
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
-from cluster.uplink.privacy.results import definitions_of, with_private_input_excluded
+from cluster.uplink.privacy.results import definitions_of, with_definitions, with_private_input_excluded
 from cluster.uplink.privacy.rules import EXPLANATIONS, Privacy
 from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.uplink.reading import Leaves, Reading, Withheld
@@ -209,22 +211,23 @@ def with_conditions(conditions, started_with=None, **rules):
     return Privacy(given, b"salt", conditions=definitions_of(config)), config
 
 
-def result(name, /, **attributes):
+def result(name, config, /, **attributes):
     facts = {"condition": name, "what": "entered", "at": MEASURED_US / 1e6, "condition_scope": "all"}
-    return Reading(attributes | facts, None, "\0condition/3/abc", 1, f"condition/{name}", MEASURED_US)
+    reading = Reading(attributes | facts, None, "\0condition/3/abc", 1, f"condition/{name}", MEASURED_US)
+    return with_definitions(reading, definitions_of(config))
 
 
 def test_only_listed_results_leave_and_they_leave_as_keyed_readings():
-    rules, _ = with_conditions({"out": "exists power then when power > 3000 per room"}, readings="none", **HOUSE)
-    left = leaving(rules, result("out", power=3349, name="Ana", room=1))
+    rules, config = with_conditions({"out": "exists power then when power > 3000 per room"}, readings="none", **HOUSE)
+    left = leaving(rules, result("out", config, power=3349, name="Ana", room=1))
     assert left.attributes == {"power": 3300, "room": 1, "house": 7} | {
         "condition": "out",
         "what": "entered",
         "at": TEN_US // 1_000_000,
     }
     assert left.key.isalnum()
-    assert rules.apply(result("other")) == privacy().apply(result("out")) == Withheld("results")
-    assert rules.apply(result("out", kind="door")) == Withheld("never")
+    assert rules.apply(result("other", config)) == privacy().apply(result("out", config)) == Withheld("results")
+    assert rules.apply(result("out", config, kind="door")) == Withheld("never")
 
 
 def test_a_released_condition_and_its_sources_skip_what_never_withholds():
@@ -239,7 +242,37 @@ def test_a_released_condition_and_its_sources_skip_what_never_withholds():
     assert (rules.refusals, config.conditions["local"]) == ({}, conditions["local"])
     stricter, _ = with_conditions(conditions, rules.settings, never="exists kind")
     assert "'source' reads what `never` withholds" in stricter.refusals["out"]
-    assert stricter.apply(result("out")) == Withheld("results")
+    assert stricter.apply(result("out", config)) == Withheld("results")
+    _, restarted = with_conditions(conditions, never="exists kind")
+    assert restarted.definition("out").text != config.definition("out").text  # which discards its state
+
+
+@pytest.mark.parametrize(
+    ("before", "rules", "leaves"),
+    [
+        ("when t > 20 per room", {"without": ["name"]}, True),
+        ("when t > 30 per name", {"without": ["name"]}, False),
+        ("when t > 30 per room", {"never": "exists patient"}, False),
+    ],
+)
+def test_a_waiting_result_is_checked_by_the_definition_that_computed_it(before, rules, leaves):
+    _, former = with_conditions({"out": f"exists t then {before}"})
+    present, _ = with_conditions({"out": "exists t then when t > 30 per room"}, **rules)
+    assert (present.apply(result("out", former)) != Withheld("redefined")) == leaves
+
+
+def test_a_result_that_an_earlier_generation_left_in_the_broker_stays():
+    rules, config = with_conditions({"out": "exists t then when t > 30 per room"})
+    running = {"out": msgspec.structs.replace(config.definition("out"), generation=4)}
+    for generation in (3, 4, 5):
+        reading = Reading({"t": 31}, publisher="condition/out", instance=new_instance(generation, MEASURED_US))
+        assert (rules.apply(with_definitions(reading, running)) == Withheld("redefined")) == (generation == 3)
+
+
+def test_a_narrowed_condition_keeps_its_warm_clause():
+    _, config = with_conditions({"out": "exists t then show mean(t) as m within 1m warm 1m"}, never="exists patient")
+    assert config.definition("out").past
+    assert "patient" in config.definition("out").filter
 
 
 @pytest.mark.parametrize(

@@ -154,6 +154,43 @@ async def test_a_condition_sends_only_its_results_and_skips_private_readings(tmp
 
 
 @conversation
+async def test_a_queued_result_stays_if_never_has_become_stricter(tmp_path, unreachable):
+    conditions = {"hot": "exists t then when t > 30 per room"}
+    keys, lines = {"conditions": conditions, "outbox": {"send": "all"}}, []
+    rules = {"readings": "none", "results": ["hot"]}
+
+    async def alarm(home, **reading):
+        async with connect(home.url) as sensor:
+            while any(one.state != "running" for one in await sensor.conditions()):
+                await asyncio.sleep(0.01)
+            await sensor.publish(reading)
+
+    path = write(tmp_path, upstream=unreachable, privacy=rules, **keys)
+    async with edge(path) as home:
+        await alarm(home, t=39, room=1, patient=7)
+        await status_when(path, lambda one: one["up"]["waiting"])
+    async with edge_broker(tmp_path / "city") as city, connect(city.url) as app:
+        results = await app.subscribe("exists room")
+        write(tmp_path, upstream=city.url, privacy=rules | {"never": "exists patient"}, **keys)
+        async with edge(path, lines) as home:
+            await alarm(home, t=31, room=2)
+            assert (await anext(results)).attributes["room"] == 2
+            assert set((await status_when(path, lambda one: one["up"]["sent"]))["up"]["withheld"]) == {"redefined"}
+    assert "also for local subscribers" in lines[-1]
+
+
+@pytest.mark.parametrize("send", ["wanted", "all"])
+@conversation
+async def test_an_edge_is_listed_upstream_while_it_is_connected(tmp_path, send):
+    async with edge_broker(tmp_path / "city") as city, connect(city.url) as app:
+        changes = aiter(app.sources("exists edge"))
+        async with edge(write(tmp_path, upstream=city.url, outbox={"send": send})):
+            what, card = await anext(changes)
+            assert (what, card.details["edge"], card.details.keys()) == ("added", "house", {"edge", "cut_s"})
+        assert await anext(changes) == ("removed", card)
+
+
+@conversation
 async def test_refused_readings_are_listed_and_retried(tmp_path):
     (tmp_path / "city").mkdir()
     write_users(tmp_path / "city", house={"publish": "n > 1", "carry": True})
