@@ -240,7 +240,7 @@ TOPICS = {
         Topic("edge", "Running an edge", "kittiwake edge"),
         Topic("link", "Linking brokers", "kittiwake link"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|transitions|abort|autoscaler|policy)"),
-        Topic("store", "Stored state", "kittiwake store"),
+        Topic("store", "Stored state", "kittiwake (store|backup|restore)"),
         Topic("security", "Users and certificates", "kittiwake (user|tls)"),
         Topic("clients", "Publishing and subscribing", "kittiwake (pub|sub|replay)"),
         Topic("conditions", "Conditions", "kittiwake condition"),
