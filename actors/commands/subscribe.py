@@ -182,9 +182,7 @@ async def _subscribe(
     silent = set(range(len(filters)))
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
-    # A partner cluster has neither this cluster's conditions nor all of its retained and stored readings.
-    is_portable = initial == "none" and not any("condition" in one or has_past(one) for one in filters)
-    async with connected(options, burst=is_portable) as client:
+    async with connected(options, burst=True) as client:
         try:
             if context:
                 await client.set_context(context)

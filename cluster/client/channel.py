@@ -6,6 +6,7 @@ Writes are buffered until the next iteration of the event loop, so concurrent `p
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, Offer
@@ -22,6 +23,8 @@ class Channel:
         protocol.positions_changed = self._report_soon
         self.link: Link | None = None
         """The latest connection attempt; None before the first one and after the client has closed."""
+        self.stay_home: Callable[[], None] = lambda: None
+        """Call this before a request that a partner cluster cannot serve; see `ClientConnection._stay_home`."""
         self.closing = False
         self.failure: ConnectionLostError | None = None
         """Why the client has ended, or None while it is running."""

@@ -108,10 +108,12 @@ class ClientConnection:
         """The URL of the partner cluster to which the client is connected or connecting."""
         self._ticket: ClientConnection | None = None
         """While a partner serves the client, an idle connection to its own cluster, which meters the partner by it."""
-        if bursting is not None:
-            self._offer(bursting, [], channel.protocol)
+        self._stays_home = False
         self._channel = channel
         self._protocol = channel.protocol
+        if bursting is not None:
+            self._offer(bursting, [])
+            channel.stay_home = self._stay_home
         self._notices = notices
         self._callbacks = callbacks
         self._given = self._connectors = connectors
@@ -243,9 +245,16 @@ class ClientConnection:
                 attempts -= 1  # retry the same host first, because it stores the durable session
             await asyncio.sleep(self._backoff.next_delay_s(loop.time(), self._bye))
 
-    @staticmethod
-    def _offer(bursting: Bursting, declined: list[str], protocol: ClientProtocol) -> None:
-        protocol.referral = Referral(bursting.subscribes_only, declined)
+    def _offer(self, bursting: Bursting, declined: list[str]) -> None:
+        self._protocol.referral = None if self._stays_home else Referral(bursting.subscribes_only, declined)
+
+    def _stay_home(self) -> None:
+        """Leave the partner, if any, and follow no more referrals. Later requests go to the client's own cluster."""
+        self._stays_home = True
+        if self.partner is None:
+            self._protocol.referral = None
+        elif self._channel.link is not None:
+            self._channel.link.end("only its own cluster has the retained and past readings, conditions and sources")
 
     async def _follow_referrals(self, home: Connector) -> tuple[bool, str]:
         """Try the partners that `home` names, until one or `home` itself accepts. Returns the same as `_connection`."""
@@ -254,13 +263,14 @@ class ClientConnection:
         opened, trouble = False, self.trouble
         while (referred := self._referred) is not None and referred.address not in declined:
             self._referred = None
-            opened, trouble = await self._at_partner(self._bursting, referred)
-            if opened or self._channel.failure is not None:
-                self._offer(self._bursting, [], self._protocol)
-                break
-            self._notices.referred(referred.address, trouble)
+            if not self._stays_home:
+                opened, trouble = await self._at_partner(self._bursting, referred)
+                if (opened and not self._stays_home) or self._channel.failure is not None:
+                    self._offer(self._bursting, [])
+                    break
+                self._notices.referred(referred.address, trouble)
             declined = [*declined, referred.address]
-            self._offer(self._bursting, declined, self._protocol)
+            self._offer(self._bursting, declined)
             opened, trouble = await self._connection(home)
         self._referred = None
         return opened, trouble
@@ -287,13 +297,13 @@ class ClientConnection:
         )
         try:
             opened, trouble = await self._connection(random.choice(connectors), PARTNER_TIMEOUT_S)
-            while self._addresses:
+            while self._addresses and not self._stays_home:
                 _, trouble = await self._move()
             return opened, trouble
         finally:
             ticket.stop(ConnectionLostError("the client has left the partner"), goodbye=True)
             self._given, self._connectors, self._resolve, self._named, self._former_named = home
-            self.partner = self._ticket = None
+            self.partner, self._ticket, self._addresses = None, None, []
 
     async def _move(self) -> tuple[bool, str]:
         """Try the migration addresses in turn until one accepts the login. Returns the same as `_connection`."""

@@ -100,6 +100,7 @@ class DefiningClient:
 
         self._channel.check_open()
         check_request(frame)  # checked locally, because a malformed or oversized frame would close the connection
+        self._channel.stay_home()
         welcome = self._channel.protocol.welcome
         if welcome is not None and not welcome.defines:
             raise RefusedError("this cluster is too old for defined conditions", code="unknown")

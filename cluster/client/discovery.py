@@ -43,6 +43,7 @@ class Sources:
             ConnectionLostError: The client has ended.
         """
         channel, changes = self._channel, None
+        channel.stay_home()
         while changes is None:
             channel.check_open()
             if channel.protocol.welcome is not None and not channel.protocol.welcome.interest:

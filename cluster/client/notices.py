@@ -43,7 +43,7 @@ class Notices:
 
     def referred(self, url: str, trouble: str = "") -> None:
         """Log that a partner cluster serves the client, or why it does not."""
-        outcome = f"which failed: {trouble}" if trouble else "which serves this client now"
+        outcome = f"which cannot serve this client: {trouble}" if trouble else "which serves this client now"
         LOG.warning("%s: the cluster is overloaded and refers to %s, %s", self._protocol.client_id, url, outcome)
 
     def renewed(self, failure: str) -> None:

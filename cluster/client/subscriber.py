@@ -286,11 +286,8 @@ class SubscribingClient:
             raise ValueError(f"initial is {initial!r}, it must be 'none' or 'valid'")
         valid = initial == "valid"
         protocol = self._protocol
-        if protocol.referral is not None and protocol.referral.referrer and any(map(has_past, filters)):
-            reason = (
-                "this client was sent to a partner cluster, which does not store the past: connect with burst=False"
-            )
-            raise RefusedError(reason, code="no_output")
+        if protocol.referral is not None and (valid or any("condition" in one or has_past(one) for one in filters)):
+            self._channel.stay_home()
         if not wakes and (protocol.welcome is None or protocol.welcome.interest):
             policy += PASSIVE
         if len(filters) > 1:

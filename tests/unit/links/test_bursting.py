@@ -13,6 +13,7 @@ from autoscaler.decision import Decision, LayerDecision, Stage
 from autoscaler.explain import text_of
 from autoscaler.policy_file import PolicyFileError, policy_of
 from cluster.client import connect
+from cluster.connection_point.clients import referrals
 from cluster.uplink.settings import BrokerSettings
 from tests.autoscale.burst import PARTNERS, POLICY, crowd
 from tests.edge_broker import edge_broker, write_users
@@ -105,10 +106,10 @@ def overloaded_policy(*partners):
 
 
 @conversation
-async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_metered(tmp_path):
+async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_metered(tmp_path, monkeypatch):
     for name in ("home", "partner"):
         (tmp_path / name).mkdir()
-        link_role = {"publish": "all", "receive": "all", "carry": True, "interest": "filter"}
+        link_role = {"publish": "all", "define": "all", "receive": "all", "carry": True, "interest": "filter"}
         write_users(tmp_path / name, reader={"receive": "all"}, operator=link_role)
     (tmp_path / "secret").write_text("operator")
     async with contextlib.AsyncExitStack() as stack, contextlib.AsyncExitStack() as partner_runs:
@@ -156,6 +157,20 @@ async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_met
         }
 
         await goes[1].close()
+        await stays[0].publish({"limit": 40}, valid_for=60)
+        await stays[0].advertise(station=1, o3=float)
+        await stays[0].define("high", "exists o3", when="o3 > 100", per="station")
+
+        monkeypatch.setattr(referrals, "PENDING_MS", 100)  # these clients return before they open a ticket
+
+        async def retained(reader):
+            return await (await reader.subscribe("exists limit", initial="valid")).caught_up()
+
+        for ask in (retained, lambda one: one.sources("station == 1").list(), lambda one: one.conditions()):
+            await until(lambda: burst()["partners"]["p1"]["subscribers"] == 1)
+            while (reader := await client("operator", burst=True, reconnect=False)).partner is None:
+                await reader.close()  # the quota follows the meter by one interval
+            assert (len(await ask(reader)), reader.partner) == (1, None)
         await until(lambda: burst()["partners"]["p1"]["subscribers"] == 1)
         await partner_runs.aclose()
         await until(lambda: goes[0].reconnections and goes[0].connected and not burst()["cost_per_hour"])
