@@ -124,8 +124,7 @@ class Link:
         scope, retained, sends_all = _within(options.filter, options.topics), options.retained, options.sends_all
         always = [scope] if sends_all else [] if retained is None else [all_of([scope, retained.tree])]
         source = self._source(scope, always)
-        announced = _text(comparison(ORIGIN_CLUSTER, "==", self.cluster))
-        destination = PublishingDestination(link_id(self.cluster), asks_interest=True, announces=announced)
+        destination = _LinkDestination(self.cluster)
 
         def select(reading: Reading) -> Reading | None:
             if not _may_cross(reading, options.topics):
@@ -189,6 +188,20 @@ class _LinkSource(SubscribingSource):
         """Ask for no retained readings when the interest changes, because they would arrive as live ones again."""
         frame = super()._subscribe_frame(request, number, text, wakes=wakes)
         return replace(frame, initial=frames.INITIAL_NONE) if number == WANTED else frame
+
+
+class _LinkDestination(PublishingDestination):
+    def __init__(self, origin: str) -> None:
+        super().__init__(link_id(origin), announces=_text(comparison(ORIGIN_CLUSTER, "==", origin)))
+        self._origin = origin
+
+    def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
+        """Refuse the link's own cluster, whose subscribers would get every reading twice."""
+        if isinstance(frame, frames.Welcome) and frame.cluster == self._origin:
+            self.is_open = False
+            self.closing = f"the destination is the source cluster {self._origin}, or a copy of its data"
+        else:
+            super()._handle(frame, uptime_us)
 
 
 def _within(scope: Filter | None, topics: Sequence[str]) -> Tree:

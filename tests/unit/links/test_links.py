@@ -177,3 +177,15 @@ async def test_contradictory_options_are_refused_before_connecting(tmp_path, sou
     with pytest.raises(ConfigError, match=message):
         async with linked(tmp_path, source, destination, **options):
             pass
+
+
+@conversation
+async def test_a_link_to_its_own_cluster_sends_nothing_and_reports_why(tmp_path):
+    async with (
+        edge_broker(tmp_path / "madrid") as broker,
+        linked(tmp_path / "link", broker.url, broker.url, sends_all=True) as link,
+        connect(broker.url) as station,
+    ):
+        await station.publish({"no2": 50})
+        await until(lambda: link.forward.status().taken and "is the source cluster" in link.forward.status().trouble)
+        assert (link.forward.status().connected, link.forward.status().sent) == (False, 0)
