@@ -91,7 +91,7 @@ class SelectingSubscription(Subscription):
             try:
                 chosen = await self._chosen_filter()
                 await super().update(f"{chosen} {THEN} {rule}" if rule else chosen)
-                self._sent = chosen
+                self._sent, self._rule = chosen, rule or self._rule
             except KittiwakeError:
                 self._base = before
                 raise
@@ -116,6 +116,12 @@ class SelectingSubscription(Subscription):
                 "sources that announce no fixed attribute to identify them, or not the attributes in `per`, are never "
                 "selected",
                 f"such as {selection.unusable[0].publisher}",
+            )
+        if selection.ambiguous:
+            name, value = selection.ambiguous[0]
+            self._warn(
+                "sources with the same identity count as one, and wake or sleep together",
+                f"such as those with {name} {value!r}; announce a unique attribute, and name it in `identify`",
             )
         text = f"{self._whole_filter} and ({selection.filter})"
         if counted_bytes(text + self._rule, DEFAULT_LIMITS) + len(THEN) + 2 <= DEFAULT_LIMITS.text_bytes:

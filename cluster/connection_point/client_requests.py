@@ -67,6 +67,8 @@ class ClientRequests:
             return frame.cost_us > 0 and parts.filter_work.must_wait(connection, None)
         if isinstance(frame, frames.Advertise):
             return self._membership.recovering or parts.filter_work.must_wait(connection, frame.filter)
+        if isinstance(frame, frames.ListSources):
+            return not parts.interest.knows_all_sources()
         if isinstance(frame, frames.RenewLease):  # changes of interest do not arrive during a recovery
             return self._membership.recovering
         if isinstance(frame, frames.SetAside):

@@ -56,6 +56,7 @@ class Selection:
 
     Attributes:
         unusable: The sources that lack a fixed attribute to identify them, or an attribute that `per` needs.
+        ambiguous: The identities that sources of several clients share. Such sources are selected together.
 
     Raises:
         FilterError: An argument is invalid.
@@ -79,6 +80,7 @@ class Selection:
         """The attributes that identify the candidates."""
         self._rotation_s: float | None = None
         self.unusable: list[SourceCard] = []
+        self.ambiguous: list[_Identity] = []
 
     @property
     def chosen(self) -> list[SourceCard]:
@@ -103,7 +105,7 @@ class Selection:
         cards = list(cards)
         names = [self._identify] if self._identify else _identifying_names(cards)
         history = {(one.card.publisher, one.card.number): one for one in self._candidates.values()}
-        self._candidates, self.unusable = {}, []
+        self._candidates, self.unusable, self.ambiguous = {}, [], []
         for card in cards:
             name = next((name for name in names if name in card.fixed), None)
             candidate = history.get((card.publisher, card.number))
@@ -119,7 +121,10 @@ class Selection:
             if candidate.card is not card and candidate.card.details != card.details:
                 self._learn(candidate, card.details)
             candidate.card, candidate.cell = card, cell
-            self._candidates[name, card.fixed[name]] = candidate
+            identity = name, card.fixed[name]
+            if self._candidates.get(identity, candidate).card.publisher != card.publisher:
+                self.ambiguous.append(identity)
+            self._candidates[identity] = candidate
         self._names = list({name for name, _ in self._candidates})
 
     def delivered(self, attributes: Mapping[str, Scalar | None], now_s: float) -> None:

@@ -52,6 +52,8 @@ class InterestTracker:
         self.known = KnownSources(clock, table, self._peers, listing)
         self._awake = Awake(clock, out, self._peers, self._own, self.known)
         self._is_serving = False
+        self._listing_sync = 0
+        """The sync after which this process knows all sources; 0 until a client lists them."""
         self.is_busy = False
         """Whether `step` must be called at the end of the round."""
         channel.on_restart.append(self._restarted)
@@ -157,6 +159,12 @@ class InterestTracker:
         self.is_busy = bool(peers.loopback or self._own.changed or known.has_urgent_work)
         if self.is_busy:
             self._out.append(Again())
+
+    def knows_all_sources(self) -> bool:
+        """Return whether all connection points have sent their sources. Until then, a listing would omit some."""
+        if not self._listing_sync:
+            self._listing_sync, self.is_busy = self._peers.sync(), True
+        return self._peers.synced >= self._listing_sync or not self._peers.is_member
 
     def update_listing(self) -> None:
         """Apply this round's announcements now, so that a client that lists the sources sees its own changes."""

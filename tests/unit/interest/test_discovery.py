@@ -15,6 +15,8 @@ from actors.cli import main
 from actors.commands import sources as command
 from bench.common.servers import unused_port
 from cluster.client import connect, connect_sync, discovery, selecting
+from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.interest import own_sources
 from cluster.errors import FilterError
 from cluster.testing import LocalCluster
 from tests import manual
@@ -240,3 +242,30 @@ async def test_the_examples_of_the_manual(capsys):
     assert capsys.readouterr().out == re.search(r"print\(.*  # (.*\n)", page)[1] + "['roof']\n"
     line, _, output = manual.blocks(page, "console")[0].partition("\n")
     assert CliRunner().invoke(main, line.removeprefix("$ kittiwake ")).stdout == output
+
+
+@conversation
+async def test_the_first_listing_waits_for_the_sources_of_the_other_connection_points(monkeypatch):
+    """A restarted connection point serves clients while the announcements are still on their way to it."""
+    monkeypatch.setattr(own_sources, "REPLY_MS", 0)
+    async with (
+        LocalCluster(connection_points=2) as cluster,
+        cluster.connect() as sensor,
+        cluster.connect(connection_point=1) as watcher,
+    ):
+        with monkeypatch.context() as cut:
+            cut.setattr(PeerChannel, "_is_open", lambda *_: False)
+            await announce(sensor, 1)
+            listing = asyncio.create_task(watcher.sources().list())
+            await sensor.publish({"round": "trip"})
+            await (await sensor.subscribe()).close()
+        assert [card.fixed["station"] for card in await listing] == [1]
+
+
+@conversation
+async def test_sources_that_cannot_be_distinguished_are_reported(caplog):
+    async with LocalCluster() as cluster, cluster.connect() as a, cluster.connect() as b, cluster.connect() as city:
+        for sensor in (a, b):
+            await sensor.advertise(kind="air", no2=float)
+        await city.subscribe("exists no2", sources=1)
+    assert "wake or sleep together (such as those with kind 'air'" in caplog.text
