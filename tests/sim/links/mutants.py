@@ -6,15 +6,16 @@ from cluster.language.tree import EVERYTHING
 from cluster.links import directions
 from cluster.uplink.destination import PublishingDestination
 from cluster.uplink.source import SubscribingSource
+from cluster.wire.origin import link_id
 from tests.sim.links import world
 
 
-def _announces_anything(client_id, **options):
-    return PublishingDestination(client_id, **options | {"announces": "true"})
+def _announces_anything(origin):
+    return PublishingDestination(link_id(origin))
 
 
 MUTANTS = {
-    "counts-for-links": lambda: patch.object(directions, "PublishingDestination", _announces_anything),
+    "counts-for-links": lambda: patch.object(directions, "_LinkDestination", _announces_anything),
     "forwards-forwarded": lambda: patch.object(directions, "NOT_FORWARDED", EVERYTHING),
     "configured-name": lambda: patch.object(world.SimulatedCluster, "id", world.CONFIG.name),
     "retained-again": lambda: patch.object(directions, "_LinkSource", SubscribingSource),
