@@ -11,6 +11,7 @@
     handover             migration of durable sessions and rule state
     matched              the records that exit points write to the matched output
     past                 cuts and reads of the matched output, for subscriptions with `since`
+    interest             announced sources, and whether subscriptions want them
     membership, reports  joining and leaving; heartbeats and metrics
     transition           view changes, from Prepare to Retire or Abort
     recovery             replacing failed processes
@@ -155,6 +156,15 @@ from cluster.messages.instructions import (
     Stop,
     Store,
     SuspendClients,
+)
+from cluster.messages.interest import (
+    AnnouncedSource,
+    AskAwake,
+    InterestSynced,
+    SourcesAwake,
+    SourcesChanged,
+    SourcesWanted,
+    SyncInterest,
 )
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.messages.membership import (
@@ -313,11 +323,13 @@ __all__ = [
     "Acknowledge",
     "AdoptOutput",
     "Again",
+    "AnnouncedSource",
     "Answer",
     "AnyMessage",
     "AppendOutput",
     "Applied",
     "ApplyChanges",
+    "AskAwake",
     "AskBrokerMetrics",
     "AskSeen",
     "Authenticate",
@@ -394,6 +406,7 @@ __all__ = [
     "Install",
     "Installed",
     "Instruction",
+    "InterestSynced",
     "Join",
     "JournalRestored",
     "KeepSession",
@@ -471,6 +484,9 @@ __all__ = [
     "SessionTaken",
     "Settled",
     "SharedRuleSkipped",
+    "SourcesAwake",
+    "SourcesChanged",
+    "SourcesWanted",
     "Spawn",
     "SpawnFailed",
     "StartCondition",
@@ -486,6 +502,7 @@ __all__ = [
     "SubscriptionId",
     "SuspendClients",
     "Switch",
+    "SyncInterest",
     "TakeValid",
     "TakenValid",
     "TakeoverBarrier",
