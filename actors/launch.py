@@ -259,7 +259,7 @@ def prepare_environment() -> None:
 
 
 def _start_local_ray(ray: Any, options: dict[str, Any]) -> None:
-    """Start Ray in up to two attempts, because Ray gives up on its agents if they load slowly on a busy machine."""
+    """Start Ray in up to two attempts, because Ray gives up on a node that starts slowly on a busy machine."""
     try:
         LocalRay(ray).start(**options)
     except (interrupting.BrokenOff, UnsuitableRay):

@@ -7,6 +7,8 @@ Ray at the tested version. If a name is missing, the start fails instead of cont
     Node.start_api_server  the dashboard process queries the cloud metadata address, even with `include_dashboard=False`
                            and usage statistics turned off
     Node.__init__          gives access to the node's processes, to check them and to kill them after a failed start
+    Node.start_monitor     the monitor reports to Ray's autoscaler, which a private Ray lacks, and takes 50 MB
+    start_ray_process      the raylet would start two agents of 50 MB each, which Kittiwake does not use
     services.get_node      if the raylet dies during startup, Ray would wait 30 s for it and ignore signals
 """
 
@@ -41,11 +43,24 @@ SETTINGS = {
     # The launcher requests all the workers that it needs at once, so prestarted ones would be wasted.
     "RAY_enable_worker_prestart": "0",
     "RAY_prestart_worker_first_driver": "0",
+    # Nothing reads Ray's own metrics and events, and a single node shares its resources and objects with no other.
+    "RAY_enable_metrics_collection": "0",
+    "RAY_task_events_report_interval_ms": "0",
+    "RAY_raylet_report_resources_period_milliseconds": "1000",
+    "RAY_raylet_check_gc_period_milliseconds": "5000",
+    "RAY_local_fs_monitor_interval_ms": "5000",
+    "RAY_kill_idle_workers_interval_ms": "2000",
 }
 """Default environment variables for Ray's processes. A Ray version ignores those that it does not know."""
 NODE_S = 30.0
 """Timeout for the Ray node to register with the control service."""
 RAYLET = "raylet"
+WITHOUT_AGENTS = {
+    **dict.fromkeys(("--dashboard_agent_command", "--runtime_env_agent_command"), "sh -c 'exec cat'"),
+    **dict.fromkeys(("--metrics-agent-port", "--metrics_export_port", "--runtime_env_agent_port"), "-1"),
+    "--dashboard_agent_listen_port": "-1",
+}
+"""Replacements for the raylet's options. It insists on two child processes, whose stdin closes when it exits."""
 
 log = logging.getLogger("kittiwake")
 
@@ -83,6 +98,7 @@ class LocalRay:
         kind: Any = node.Node
         ray_create = kind.__init__
         ray_get_node: Any = services.get_node
+        ray_start_process: Any = services.start_ray_process
         on_sigterm = signal.getsignal(signal.SIGTERM)
 
         def create(this: Any, *arguments: Any, **keywords: Any) -> None:
@@ -97,8 +113,16 @@ class LocalRay:
             _wait_for_node(address, self._ended)
             return ray_get_node(address, *arguments, **keywords)
 
+        def start_process(command: list[str], kind: str, *arguments: Any, **keywords: Any) -> Any:
+            if kind == RAYLET:
+                kept = [word for word in command if word.partition("=")[0] not in WITHOUT_AGENTS]
+                command = [*kept, *map("=".join, WITHOUT_AGENTS.items())]
+            return ray_start_process(command, kind, *arguments, **keywords)
+
         with (
             without_dashboard(),
+            _replaced(kind, "start_monitor", _nothing),
+            _replaced(services, "start_ray_process", start_process),
             _replaced(ray_constants, "ENABLE_RAY_CLUSTER", False),
             _replaced(kind, "__init__", create),
             _replaced(services, "get_node", get_node),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import signal
 from pathlib import Path
@@ -26,16 +25,6 @@ def control_service(up: Up) -> int:
     return found
 
 
-def end_agents(up: Up) -> None:
-    """Wait until only Ray's agents remain, and kill them. Regardless of settings, they would spend a minute trying to
-    report their node's exit to the control service.
-    """
-    wait_for(lambda: all("Agent" in line for line in up.left_over()), lambda: f"still running: {up.left_over()}")
-    for line in up.left_over():
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(int(line.split()[0]), signal.SIGKILL)
-
-
 def test_traffic_goes_on_without_rays_control_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAY_gcs_rpc_server_reconnect_timeout_s", str(RAY_GIVES_UP_S))
     up = Up(tmp_path, name="control", client_port={"port": free_ports(1)}, layers={"matchers": 2})
@@ -54,7 +43,7 @@ def test_traffic_goes_on_without_rays_control_service(tmp_path: Path, monkeypatc
         asyncio.run(story())
         wait_for(lambda: "Ray's control service does not answer" in up.stderr, "nobody was told")
         wait_for(lambda: up.ended, "Ray has not given up")
-        end_agents(up)
+        wait_for(lambda: not up.left_over(), lambda: f"still running: {up.left_over()}")
         up.assert_gone()
 
         up.start()

@@ -81,10 +81,18 @@ def fake_ray(monkeypatch):
         def __init__(self):
             self.all_processes = {}
             self.start_api_server()
+            self.start_monitor()
+            private.services.start_ray_process(["raylet", "--dashboard_agent_command=python agent.py"], "raylet")
             ray.while_starting(self)
 
         def start_api_server(self):
             ray.events.append("dashboard")
+
+        def start_monitor(self):
+            ray.events.append("monitor")
+
+    def start_process(command, _):
+        ray.events += ["agent" for word in command if "agent.py" in word]
 
     def init(**options):
         signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(number))
@@ -93,7 +101,11 @@ def fake_ray(monkeypatch):
         ray.events.append("connected")
 
     space = types.SimpleNamespace
-    private = space(node=space(Node=Node), ray_constants=space(ENABLE_RAY_CLUSTER=True), services=space(get_node=None))
+    private = space(
+        node=space(Node=Node),
+        ray_constants=space(ENABLE_RAY_CLUSTER=True),
+        services=space(get_node=None, start_ray_process=start_process),
+    )
     ray = space(__version__="9.9", init=init, events=[], private=private, address="127.0.0.1")
     ray.nodes = lambda: [{"NodeManagerAddress": ray.address}]
     ray.shutdown = lambda: ray.events.append("shutdown")
