@@ -8,6 +8,7 @@ import secrets
 import sys
 import time
 from collections.abc import Callable, Collection
+from pathlib import Path
 
 import click
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
+from actors.commands.table_options import table_options
 from actors.commands.user_change import (
     Edit,
     adopt_users_file,
@@ -29,11 +31,14 @@ from actors.commands.user_change import (
 )
 from actors.commands.user_check import verdicts
 from actors.commands.user_export import apply, export
+from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport
 from actors.commands.user_list import show_users
+from actors.commands.user_table import read_user_table
 from actors.startup.run_files import running
 from actors.storage.stored_users import users_reader
 from cluster.config import Config
-from cluster.users.document import User, UsersDocument
+from cluster.readings import TableOptions
+from cluster.users.document import User, UsersDocument, attribute_error, attribute_value
 from cluster.users.editing import NEW_FILE, names_in, with_user, without_user
 from cluster.users.names import user_name_error
 from cluster.users.secrets import (
@@ -45,8 +50,8 @@ from cluster.users.secrets import (
     stored_password,
     stored_secret,
 )
+from cluster.users.template import AttributeValue
 
-PASSWORD_CHARACTERS = 8
 FOREVER_S = 100 * 365 * 86_400
 
 password_option = click.option(
@@ -61,6 +66,20 @@ weak_option = click.option(
     help=f"With --password: accept fewer than {PASSWORD_CHARACTERS} characters, for a device whose firmware fixes the "
     "password. `kittiwake up` names such users.",
 )
+yes_option = click.option(
+    "--yes", is_flag=True, help="For the first user: disconnect anonymous clients without confirmation."
+)
+
+
+def _attributes(_context: click.Context, _option: click.Parameter, pairs: tuple[str, ...]) -> dict[str, AttributeValue]:
+    """Parse NAME=VALUE arguments. A value in double quotes is text, even if it looks like a number."""
+    found = {}
+    for pair in pairs:
+        name, equals, text = pair.partition("=")
+        found[name] = text[1:-1] if len(text) > 1 and text[0] == text[-1] == '"' else attribute_value(text)
+        if reason := attribute_error(name, text or "removed") if equals else "expected NAME=VALUE":
+            raise click.BadParameter(f"{pair!r}: {reason}")
+    return found
 
 
 @click.group(short_help="Manage users and their roles.")
@@ -101,7 +120,15 @@ user.add_command(apply)
     multiple=True,
     help="Allow the user only on this listener: a name from mqtt.listeners, mqtt (mqtt.port) or sdk. Repeatable.",
 )
-@click.option("--yes", is_flag=True, help="For the first user: disconnect anonymous clients without confirmation.")
+@click.option(
+    "--attribute",
+    "attributes",
+    metavar="NAME=VALUE",
+    multiple=True,
+    callback=_attributes,
+    help="An attribute for the role's {user.NAME} placeholders. Repeatable.",
+)
+@yes_option
 @cluster_option
 def add(
     name: str,
@@ -111,6 +138,7 @@ def add(
     certificate: str | None,
     anonymous: bool,
     listeners: tuple[str, ...],
+    attributes: dict[str, AttributeValue],
     yes: bool,
     config_path: str | None,
 ) -> None:
@@ -154,6 +182,7 @@ def add(
         certificate=certificate,
         anonymous=anonymous,
         listeners=listeners,
+        attributes={key: value for key, value in attributes.items() if value != ""},
     )
 
     def edit(text: str, source: str) -> str:
@@ -163,6 +192,51 @@ def add(
     if is_new:
         click.echo(f"{path} is new, with the roles {', '.join(names_in(NEW_FILE, path)[0])}", err=True)
     _change(config, edit, shown, name)
+
+
+@user.command("import", short_help="Add the users that a CSV file lists.")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--role", metavar="ROLE", help="The role of the rows that name none.")
+@click.option("--name-column", metavar="COLUMN", help="The column with the user names. Default: user, login or name.")
+@click.option("--update", is_flag=True, help="Also change existing users. Their secrets stay as they are.")
+@click.option("--dry-run", is_flag=True, help="Check the file and count the changes, but change nothing.")
+@click.option("--weak", is_flag=True, help=f"Accept passwords of fewer than {PASSWORD_CHARACTERS} characters.")
+@yes_option
+@table_options
+@cluster_option
+def import_users(
+    file: Path,
+    role: str | None,
+    name_column: str | None,
+    update: bool,
+    dry_run: bool,
+    weak: bool,
+    yes: bool,
+    table: TableOptions,
+    config_path: str | None,
+) -> None:
+    """Add all users of a CSV file, or none if a row is invalid. The generated secrets are printed to stdout as CSV.
+
+    The columns are user, and optionally role, password, certificate, listeners and disabled. Every other column is an
+    attribute, for the role's {user.NAME} placeholders. A user without a password or certificate gets a secret.
+
+    \b
+    kittiwake user import trucks.csv --role truck > secrets.csv
+    kittiwake user import trucks.csv --update
+    """
+    config = _config(config_path)
+    found = read_user_table(file, table, name_column)
+    click.echo("\n".join(found.notes), err=True)
+    reader = users_reader(config)
+    before = or_template(reader.text())
+    planned = UserImport(found, before, reader.name, role=role, updates=update, accepts_weak=weak)
+    if planned.has_changes and not dry_run:
+        if not yes and (before == NEW_FILE or config.store.url is None):
+            _confirm(run(lambda _: open_connections(config)))
+        if planned.password_count:
+            click.echo(f"hashing {plural(planned.password_count, 'password')}, at about 0.3 s each", err=True)
+        _change(config, planned.edit, planned.make_secrets())
+    click.echo(f"{planned}{'; nothing was written' * dry_run}", err=True)
 
 
 @user.command("list", short_help="Show the users.")
@@ -269,6 +343,27 @@ def role(name: str, role: str, config_path: str | None) -> None:
         return replace(one, role=role)
 
     _change(config, _edit_of(name, changed))
+
+
+@user.command("set", short_help="Change a user's attributes.")
+@click.argument("name")
+@click.argument("attributes", metavar="ATTRIBUTE=VALUE...", nargs=-1, required=True, callback=_attributes)
+@cluster_option
+def set_attributes(name: str, attributes: dict[str, AttributeValue], config_path: str | None) -> None:
+    """Change the values of a user's {user.ATTRIBUTE} placeholders, with immediate effect.
+
+    An empty value removes the attribute. A value such as 3 is a number, unless it is in double quotes.
+
+    \b
+    kittiwake user set truck-7 customer=acme depot=3 'contract="1001"'
+    kittiwake user set truck-7 depot=
+    """
+
+    def changed(one: User, _roles: Collection[str]) -> User:
+        merged = one.attributes | attributes
+        return replace(one, attributes={key: value for key, value in merged.items() if value != ""})
+
+    _change(_config(config_path), _edit_of(name, changed))
 
 
 @user.command(short_help="Check a user's permissions.")

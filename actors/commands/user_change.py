@@ -34,7 +34,7 @@ from cluster.users.document import UsersDocument, encode, users_from
 from cluster.users.editing import NEW_FILE
 from cluster.users.named_files import NamedFiles
 from cluster.users.names import INTERNAL_USER
-from cluster.users.permission import role_warnings
+from cluster.users.permission import attribute_warnings, role_warnings
 
 IN_FORCE_S = 30.0
 """How long to wait until every connection point has applied a change to the users."""
@@ -60,7 +60,7 @@ def parse_users(text: str, source: str) -> UsersDocument:
 
 
 def _warn(damage: list[str], document: UsersDocument) -> None:
-    for warning in (*damage, *role_warnings(document.roles)):
+    for warning in (*damage, *role_warnings(document.roles), *attribute_warnings(document)):
         click.echo(f"warning: {warning}", err=True)
 
 
@@ -111,7 +111,7 @@ async def change_stored(
     with open_store(config) as store:
         stored = change_users(store, validated)
         _show(secret)
-        if secret is not None and user == config.web.user:
+        if secret is not None and user is not None and user == config.web.user:
             store.documents.put(WEB_SECRET, secret.encode())
     document, damage = stored.parse()
     _warn(damage, document)
@@ -150,7 +150,8 @@ async def _change_file(config: Config, edit: Edit, secret: str | None) -> None:
 
 def _show(secret: str | None) -> None:
     if secret is not None:
-        click.echo("the secret, which is not shown again:", err=True)
+        what = "the secrets, which are" if "\n" in secret else "the secret, which is"
+        click.echo(f"{what} not shown again:", err=True)
         click.echo(secret)
 
 

@@ -23,7 +23,7 @@ from cluster.language.printer import text_of
 from cluster.language.tree import attributes_of
 from cluster.messages import Definition
 from cluster.users.document import User, UsersDocument
-from cluster.users.permission import Permission
+from cluster.users.permission import Permission, permission_in
 from cluster.users.result_grants import asked_names
 from cluster.users.template import CLIENT
 from cluster.wire.results import NAME_ATTRIBUTE
@@ -51,7 +51,7 @@ def verdicts(
     Raises:
         CommandFailure: A reading or the filter is invalid.
     """
-    permission = Permission(name, user.role, document.roles[user.role], client or CLIENT)
+    permission = permission_in(document, name, user.role, client or CLIENT)
     found = []
     if user.disabled:
         found.append(Verdict(False, f"no: {name} is disabled"))
@@ -63,7 +63,7 @@ def verdicts(
     if filter is not None:
         found.append(_subscribes(permission, filter, config))
     if publish is receive is filter is None:
-        sets = document.roles[user.role].set
+        sets = permission.set_values
         written = f", with {json.dumps(sets, ensure_ascii=False)} written into it" if sets else ""
         found.append(
             Verdict(

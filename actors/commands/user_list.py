@@ -15,6 +15,7 @@ from actors.storage.stored_users import users_reader
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.users.document import User
+from cluster.users.editing import flow_yaml
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import parse_secret
 from cluster.users.usage import Usage
@@ -29,16 +30,21 @@ def show_users(config: Config, *, as_json: bool) -> None:
     users = users_of(config).users
     usage = run(lambda _: _measured(config))
     rows: list[tuple[str, ...]] = [("NAME", "ROLE", "LOGS IN BY", *(() if usage is None else USAGE_COLUMNS))]
-    documents = []
+    documents: list[dict[str, object]] = []
     for name in dict.fromkeys([*users, *(usage or ())]):
         one = users.get(name)
         unlisted = "the cluster's own secret" if name == INTERNAL_USER else "a token or the directory"
         rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", unlisted))
         documents.append({"name": name, "role": one.role if one else None, "disabled": bool(one and one.disabled)})
+        if one is not None and one.attributes:
+            documents[-1]["attributes"] = one.attributes
         if usage is not None:
             used = usage.get(name, Usage())
             rows[-1] += _cells(used)
             documents[-1] |= msgspec.to_builtins(used, order="deterministic")
+    if any(one.attributes for one in users.values()):
+        cells = (flow_yaml(one["attributes"])[1:-1] if "attributes" in one else "" for one in documents)
+        rows = [(*row, cell) for row, cell in zip(rows, ["ATTRIBUTES", *cells], strict=True)]
     if not as_json:
         click.echo(f"{users_reader(config).name}:", err=True)
     click.echo(json.dumps(documents, indent=2) if as_json else table(rows))

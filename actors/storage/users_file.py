@@ -28,7 +28,7 @@ from cluster.errors import ConfigError, KittiwakeError
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
-from cluster.users.permission import role_warnings
+from cluster.users.permission import attribute_warnings, role_warnings
 from cluster.users.weak_logins import login_warnings
 
 LOCK_S = 20.0
@@ -215,7 +215,7 @@ def check_may_be_open(config: Config) -> None:
 def users_warnings(document: UsersDocument, config: Config) -> list[str]:
     """Return the warnings about doubtful roles and weak logins."""
     listeners = {SDK_LISTENER, MAIN_LISTENER, HTTP_LISTENER, *(one.label for one in config.mqtt.listeners)}
-    return role_warnings(document.roles) + login_warnings(document, listeners)
+    return role_warnings(document.roles) + attribute_warnings(document) + login_warnings(document, listeners)
 
 
 def stamp_of(path: Path) -> Stamp:

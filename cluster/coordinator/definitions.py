@@ -12,7 +12,7 @@ from cluster.errors import NotPermittedError, RefusedError
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState
 from cluster.users.document import UsersDocument, decode
-from cluster.users.permission import EVERYTHING_ALLOWED, Permission
+from cluster.users.permission import EVERYTHING_ALLOWED, Permission, permission_in
 from cluster.wire.results import EXPIRED, SHARED_PREFIX
 
 
@@ -182,7 +182,7 @@ class DefinitionList:
             role = "" if entry.disabled else entry.role
         else:
             role = definition.role if users.has_guests else ""
-        return Permission(definition.user, role, users.roles[role]) if role in users.roles else None
+        return permission_in(users, definition.user, role) if role in users.roles else None
 
 
 def _is_same(one: Definition, other: Definition) -> bool:

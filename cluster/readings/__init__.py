@@ -14,6 +14,7 @@ docs/reference/input-files.md.
     cells         infers column types and parses cells
     rows          splits CSV text into rows
     totals        finds the summary rows of a CSV file
+    formulas      escapes text that is written to a CSV file
     devices       reads the table of fixed sensors
     madrid        reads Madrid's air-quality files
     generator     generates synthetic air-quality readings

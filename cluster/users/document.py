@@ -14,6 +14,7 @@ the file, the line and the key.
 from __future__ import annotations
 
 import difflib
+import re
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -36,6 +37,7 @@ from cluster.yaml_lines import Lines
 
 FILE_BYTES: Final = 16 << 20
 ERRORS_SHOWN: Final = 20
+ATTRIBUTE_BYTES: Final = 256
 
 Positive = Annotated[int, Meta(ge=1)]
 Value = bool | int | float | str | None
@@ -98,8 +100,8 @@ UNLIMITED: Final = Limits(
 
 
 class Role(Settings, frozen=True, omit_defaults=True):
-    """The permissions of a group of users. In a string, `{user}` is replaced by the user's name and `{client}` by the
-    MQTT client id.
+    """The permissions of a group of users. In a string, `{user}` is replaced by the user's name, `{user.NAME}` by an
+    attribute of the user, and `{client}` by the MQTT client id.
 
     set: Attributes that the broker writes into each publication, overwriting the client's values.
     publish: `all`, `none`, or a filter that each publication must match after `set` is applied.
@@ -123,6 +125,12 @@ class Role(Settings, frozen=True, omit_defaults=True):
     past: Annotated[str, msgspec.Meta(pattern=r"^(none|all|[0-9]{1,9}[smhdw])$")] = "none"
     interest: Literal["none", "wanted", "filter"] = "wanted"
 
+    @property
+    def user_attributes(self) -> list[str]:
+        """The names in the role's `{user.NAME}` placeholders."""
+        strings = (*template.strings_in(self.publish), *template.strings_in(self.receive), *self.set.values())
+        return sorted(template.attributes_in(strings))
+
 
 class User(Settings, frozen=True, omit_defaults=True):
     """A person or device that logs in. The name is any printable text of up to 256 bytes.
@@ -136,6 +144,7 @@ class User(Settings, frozen=True, omit_defaults=True):
     listeners: The only listeners through which the user may log in: names from `mqtt.listeners`, `mqtt` for
     `mqtt.port`, and `sdk` for `client_port`. The HTTP API needs `http` and `sdk`. An empty list allows all listeners
     and the web console.
+    attributes: Text or numbers by name, such as `{customer: acme}`, for the role's `{user.NAME}` placeholders.
     """
 
     role: str
@@ -144,6 +153,7 @@ class User(Settings, frozen=True, omit_defaults=True):
     disabled: bool = False
     anonymous: bool | Literal["any-name"] = False
     listeners: tuple[str, ...] = ()
+    attributes: dict[str, template.AttributeValue] = msgspec.field(default_factory=dict)
 
     def may_use(self, listener: str) -> bool:
         return not self.listeners or listener in self.listeners
@@ -326,6 +336,9 @@ def _set(value: Any, lines: Lines, path: Places) -> Value:
 def _user(value: Any, lines: Lines, path: Places) -> User:
     if reason := user_name_error(str(path[-1])):
         raise ConfigError(_located(lines, path, reason))
+    if isinstance(value, dict) and isinstance(given := value.get("attributes"), dict):
+        attributes = {name: _attribute(one, lines, (*path, "attributes", name)) for name, one in given.items()}
+        value = {**value, "attributes": attributes}
     user = settings_from(value, User, lines.source, lines, path)
     for place, text in enumerate(user.secrets):
         try:
@@ -333,6 +346,34 @@ def _user(value: Any, lines: Lines, path: Places) -> User:
         except ValueError as error:
             raise ConfigError(_located(lines, (*path, "secrets", place), str(error))) from error
     return user
+
+
+def attribute_value(text: str) -> template.AttributeValue:
+    """Return a number if the text is exactly how that number is written, otherwise the text, such as `007`."""
+    if re.fullmatch(r"-?[0-9]{1,18}(\.[0-9]{1,18})?", text):
+        number = float(text) if "." in text else int(text)
+        if str(number) == text:
+            return number
+    return text
+
+
+def attribute_error(name: str, value: object) -> str:
+    """Return why a user cannot have this attribute, or "" if the attribute is valid."""
+    if not template.ATTRIBUTE_NAME.fullmatch(name):
+        return "an attribute's name has up to 64 letters, digits, `_` and `-`"
+    if not isinstance(value, str | int | float) or value == "":  # every text would start with an empty value
+        return "an attribute's value is a number, or text that is not empty"
+    if not str(value).isprintable() or len(str(value).encode()) > ATTRIBUTE_BYTES:
+        return f"an attribute's value is printable text of up to {ATTRIBUTE_BYTES} bytes"
+    return ""
+
+
+def _attribute(value: Any, lines: Lines, path: Places) -> Any:
+    if value is not None and not isinstance(value, str | dict | list):
+        value = attribute_value(lines.texts.get(path, str(value)))  # YAML would change `no`, `007` and `12:30`
+    if reason := attribute_error(str(path[-1]), value):
+        raise ConfigError(_located(lines, path, reason))
+    return value
 
 
 def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, User]) -> Iterator[tuple[Places, str]]:

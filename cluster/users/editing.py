@@ -1,4 +1,4 @@
-"""Edit one user in the users file while leaving all other text unchanged.
+"""Edit users in the users file while leaving all other text unchanged.
 
 People also edit the file by hand, so comments, order and formatting are preserved. A user is written on one line, and
 comments inside a multi-line entry move above it. Each result is parsed again, and rejected if anything else changed,
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -32,6 +33,9 @@ NEW_FILE: Final = f"""\
   link: {{publish: all, receive: none, carry: true, interest: filter}}
   # A permission can be a filter, in which {{user}} is the user's name:
   # sensor: {{set: {{station: "{{user}}"}}, publish: kind == "air", receive: none}}
+  # {{user.customer}} is an attribute of the user, from `kittiwake user set` or `kittiwake user import`:
+  # truck: {{set: {{truck: "{{user}}", customer: "{{user.customer}}"}}, publish: all}}
+  # customer: {{receive: 'customer == "{{user.customer}}"', past: 31d}}
   # district-3: {{publish: none, receive: district == 3 and public == true}}
 users:
 """
@@ -64,24 +68,28 @@ def with_user(text: str, name: str, user: User, source: str) -> str:
     Raises:
         ConfigError: The text is invalid YAML, or the entry cannot be changed without affecting others.
     """
-    entry = entry_of(user)
-    line = f"{_scalar(name)}: {entry}"
+    return with_users(text, {name: user}, source)
+
+
+def with_users(text: str, changed: Mapping[str, User], source: str) -> str:
+    """Replace or append one or more users, in time linear in the size of the result. Raises like `with_user`."""
+    entries = {name: entry_of(user) for name, user in changed.items()}
     root = _parse(text, source)
     former = _users(root, source)
-    if root is None:
-        after = _with_line(text, len(text), f"users:\n  {line}")
-    elif former is None:
-        section = f"users: {{{line}}}" if root.flow_style else f"users:\n{' ' * (_column(root) + 2)}{line}"
-        after = _inserted(text, root, section)
-    elif not isinstance(former[1], yaml.MappingNode) or not former[1].value:
-        after = _first_user(text, root, former, line)
-    else:
-        pair = _find(former[1], name)
-        after = _inserted(text, former[1], line) if pair is None else _replaced(text, pair, entry)
     users = {} if former is None else _plain(former[1]) or {}
     assert isinstance(users, dict), "users are a mapping"
-    wanted = {**users, name: _plain(yaml.compose(entry, Loader=LOADER))}
-    return _checked(after, root, wanted, source, name)
+    lines = [f"{_scalar(name)}: {entry}" for name, entry in entries.items() if name not in users]
+    if root is None:
+        after = _with_line(text, len(text), f"users:\n{_indented(lines, 2)}")
+    elif former is None:
+        block = f"users:\n{_indented(lines, _column(root) + 2)}"
+        after = _inserted(text, root, [f"users: {{{', '.join(lines)}}}" if root.flow_style else block])
+    elif not users:
+        after = _first_users(text, root, former, lines)
+    else:
+        after = _replaced(_inserted(text, former[1], lines) if lines else text, former[1], entries)
+    wanted = users | {name: _plain(yaml.compose(entry, Loader=LOADER)) for name, entry in entries.items()}
+    return _checked(after, root, wanted, source, next(iter(changed)))
 
 
 def without_user(text: str, name: str, source: str) -> str:
@@ -131,35 +139,43 @@ def _find(node: Any, name: str) -> Any:
     return next((pair for pair in node.value if pair[0].value == name), None)
 
 
-def _first_user(text: str, root: Any, former: Any, line: str) -> str:
-    """Insert the first user into an empty `users:` section."""
+def _first_users(text: str, root: Any, former: Any, lines: list[str]) -> str:
+    """Insert users into an empty `users:` section."""
     key, value = former
     begin, end = key.end_mark.index, _end(value)
     if root.flow_style:
-        return f"{text[:begin]}: {{{line}}}{text[end:]}"
+        return f"{text[:begin]}: {{{', '.join(lines)}}}{text[end:]}"
     without = f"{text[:begin]}:{text[end:]}"
-    return _with_line(without, begin + 1, " " * (_column(root) + 2) + line)
+    return _with_line(without, begin + 1, _indented(lines, _column(root) + 2))
 
 
-def _inserted(text: str, node: Any, line: str) -> str:
+def _indented(lines: list[str], column: int) -> str:
+    return "\n".join(" " * column + line for line in lines)
+
+
+def _inserted(text: str, node: Any, lines: list[str]) -> str:
     end = _end(node.value[-1][1])
     if node.flow_style:
-        return f"{text[:end]}, {line}{text[end:]}"
-    return _with_line(text, end, " " * _column(node) + line)
+        return f"{text[:end]}, {', '.join(lines)}{text[end:]}"
+    return _with_line(text, end, _indented(lines, _column(node)))
 
 
-def _replaced(text: str, pair: Any, entry: str) -> str:
-    """Replace the value of a mapping entry, moving the comments inside it above the key."""
-    key, value = pair
-    begin = key.end_mark.index
-    end = _end(value)
-    if end < begin:  # an alias, whose node is located earlier in the file
-        alias = re.compile(r"\s*:\s*\*[^\s,}]+").match(text, begin)
-        end = begin if alias is None else alias.end()
-    above = text.rfind("\n", 0, key.start_mark.index) + 1
-    indent = " " * key.start_mark.column
-    comments = "".join(f"{indent}{comment}\n" for comment in _comments(text[begin:end]))
-    return f"{text[:above]}{comments}{text[above:begin]}: {entry}{text[end:]}"
+def _replaced(text: str, node: Any, entries: Mapping[str, str]) -> str:
+    """Replace the values of a mapping's keys that are in `entries`, moving the comments inside each above its key."""
+    parts, done = [], 0
+    for key, value in node.value:
+        if not isinstance(key.value, str) or key.value not in entries:
+            continue
+        begin = key.end_mark.index
+        end = _end(value)
+        if end < begin:  # an alias, whose node is located earlier in the file
+            alias = re.compile(r"\s*:\s*\*[^\s,}]+").match(text, begin)
+            end = begin if alias is None else alias.end()
+        above = text.rfind("\n", done, key.start_mark.index) + 1 or done
+        comments = [f"{' ' * key.start_mark.column}{comment}\n" for comment in _comments(text[begin:end])]
+        parts += [text[done:above], *comments, text[above:begin], f": {entries[key.value]}"]
+        done = end
+    return "".join(parts) + text[done:]
 
 
 def _comments(part: str) -> list[str]:

@@ -39,7 +39,7 @@ from cluster.users.budgets import FailedLogins
 from cluster.users.directory import DirectoryAnswer, Hook
 from cluster.users.document import Role, User, UsersDocument, decode, encode
 from cluster.users.names import INTERNAL_USER, NAME, client_name, is_topic_level, owner_of, prefix_of, user_name_error
-from cluster.users.permission import EVERYTHING_ALLOWED, INTERNAL_PERMISSION, Permission
+from cluster.users.permission import EVERYTHING_ALLOWED, INTERNAL_PERMISSION, Permission, permission_in
 from cluster.users.secrets import StoredSecret, parse_secret
 from cluster.users.template import CLIENT, uses_client
 from cluster.users.tokens import TokenError, TokenValidator
@@ -187,7 +187,12 @@ class Gate:
             self._answers.clear()
         roles = former.roles.keys() | document.roles.keys()
         edited = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
-        self._permissions = {key: one for key, one in self._permissions.items() if one.role not in edited}
+        attributes = {name: user.attributes for name, user in document.users.items()}
+        self._permissions = {
+            key: one
+            for key, one in self._permissions.items()
+            if one.role not in edited and one.attributes == attributes.get(one.user, {})
+        }
         if was_open != self.is_open:
             return {"", *former.users, *document.users}
         after = self._rights()
@@ -196,7 +201,7 @@ class Gate:
     def _rights(self) -> dict[str, User]:
         """Return each enabled user in the users file, without the credentials."""
         return {
-            name: User(role=user.role, anonymous=user.anonymous, listeners=user.listeners)
+            name: User(role=user.role, anonymous=user.anonymous, listeners=user.listeners, attributes=user.attributes)
             for name, user in self._document.users.items()
             if not user.disabled
         }
@@ -230,7 +235,7 @@ class Gate:
         key = user, role, client if self._per_client[role] else ""
         found = self._permissions.get(key)
         if found is None:
-            found = Permission(user, role, given, key[2])
+            found = permission_in(self._document, user, role, key[2])
             _remember(self._permissions, key, found, PERMISSIONS_MAX)
         return found
 

@@ -26,11 +26,23 @@ from cluster.language.normalise import normal_form
 from cluster.language.printer import literal_text, text_of
 from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
 from cluster.mqtt.payloads import PayloadReader
-from cluster.users.document import UNLIMITED, Role
+from cluster.users.document import UNLIMITED, Role, UsersDocument
 from cluster.users.names import INTERNAL_USER, prefix_of
 from cluster.users.publishing_rights import EVERYWHERE, MALFORMED, PublishingRights, decode_values
 from cluster.users.result_grants import NOTICES, ResultGrants, unrestricted_grants, with_condition
-from cluster.users.template import ALL, CLIENT, NONE, USER, filled, filled_value, tree_of
+from cluster.users.template import (
+    ALL,
+    CLIENT,
+    NO_ATTRIBUTES,
+    NONE,
+    USER,
+    Attributes,
+    attributes_in,
+    filled,
+    filled_value,
+    tree_of,
+    unfilled,
+)
 from cluster.wire.origin import PACKED_ORIGIN_CLUSTER
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 
@@ -47,6 +59,7 @@ class Permission:
 
     Attributes:
         client: The value of the placeholder `{client}`, or "" if the role does not use the placeholder.
+        attributes: The values of the placeholders `{user.NAME}`.
         receives: `all`, `none` or the text of the user's receive filter.
         publishes: `all`, `none` or the text of the user's publish filter.
         defines: Which conditions the user may define: `none`, `own` or `all`.
@@ -63,19 +76,24 @@ class Permission:
 
     __slots__ = (
         *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
-        *("_scope", "carries", "client", "defines", "names_conditions", "past", "results"),
+        *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
     )
 
-    def __init__(self, user: str, role: str, given: Role, client: str = "") -> None:
+    def __init__(
+        self, user: str, role: str, given: Role, client: str = "", attributes: Attributes = NO_ATTRIBUTES
+    ) -> None:
         self.user = user
         self.client = client
         self.role = role
         self.limits = given.limits
-        self._given = _encode(given)  # for comparisons that distinguish 1 from True
-        self._receive_tree, self._receive, self.receives = _of_user(given.receive, user, client)
-        _, publish, self.publishes = _of_user(given.publish, user, client)
-        values = {name: filled_value(value, user, client) for name, value in given.set.items()}
+        self.attributes = attributes
+        self._given = _encode((given, sorted(attributes.items())))  # for comparisons that distinguish 1 from True
+        self._receive_tree, self._receive, self.receives = _of_user(given.receive, user, client, attributes)
+        # Without a value to write, the client's own value would pass.
+        can_set = attributes_in(given.set.values()) <= attributes.keys()
+        _, publish, self.publishes = _of_user(given.publish if can_set else NONE, user, client, attributes)
+        values = {name: filled_value(one, user, client, attributes) for name, one in given.set.items() if can_set}
         self._rights = PublishingRights(
             prefix_of(user), publish, _shortened(self.publishes), values, carries=given.carry
         )
@@ -218,12 +236,35 @@ class Permission:
         return f"Permission({self.user!r}, {self.role!r}, receives {self.receives}, publishes {self.publishes})"
 
 
+def permission_in(document: UsersDocument, user: str, role: str, client: str = "") -> Permission:
+    """Apply a role of the users file to a user. A user who is not listed in the file has no attributes."""
+    entry = document.users.get(user)
+    return Permission(user, role, document.roles[role], client, NO_ATTRIBUTES if entry is None else entry.attributes)
+
+
+def attribute_warnings(document: UsersDocument) -> list[str]:
+    """Return a warning for each attribute that a role refers to and some of the role's users lack."""
+    needed = {name: role.user_attributes for name, role in document.roles.items()}
+    lacking: dict[tuple[str, str], list[str]] = {}
+    for name, user in document.users.items():
+        for attribute in () if user.disabled else needed[user.role]:
+            if attribute not in user.attributes:
+                lacking.setdefault((user.role, attribute), []).append(name)
+    return [
+        f"roles.{role} uses {{user.{attribute}}}, which grants nothing to the users without that attribute: "
+        f"{', '.join(names[:3])}{f' and {len(names) - 3} more' * (len(names) > 3)}. "
+        f"`kittiwake user set NAME {attribute}=VALUE` adds it"
+        for (role, attribute), names in lacking.items()
+    ]
+
+
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
     """Return warnings about roles that can see rule results computed from readings that they may not see."""
     warnings = []
     for name, role in roles.items():
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
-        granted = [one for one in unrestricted_grants(_of_user(role.receive, USER, CLIENT)[1]) if USER not in one]
+        _, form, _ = _of_user(role.receive, USER, CLIENT, unfilled(role.receive))
+        granted = [one for one in unrestricted_grants(form) if USER not in one and not attributes_in([one])]
         if granted:
             first = literal_text(granted[0])
             warnings.append(
@@ -238,7 +279,7 @@ def _shortened(text: str) -> str:
     return text if len(text) <= QUOTED_CHARACTERS else f"{text[:QUOTED_CHARACTERS]}..."
 
 
-def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm, str]:
+def _of_user(text: str, user: str, client: str, attributes: Attributes) -> tuple[Tree | None, NormalForm, str]:
     """Fill in the placeholders of a role's filter for one user, and return (tree, normal form, text).
 
     The tree is None if the filter can never match.
@@ -246,7 +287,7 @@ def _of_user(text: str, user: str, client: str) -> tuple[Tree | None, NormalForm
     template = tree_of(text)
     if template is None:
         return None, _NOWHERE, NONE
-    tree = filled(template, user, client)
+    tree = filled(template, user, client, attributes)
     try:
         form = normal_form(tree, DEFAULT_LIMITS)
     except FilterError:

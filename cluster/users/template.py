@@ -1,15 +1,18 @@
-"""Role filters with the placeholders `{user}` (the user name) and `{client}` (the client id without the user prefix).
+"""Role filters with placeholders: `{user}` (the user name), `{user.NAME}` (an attribute of the user) and `{client}`
+(the client id without the user prefix).
 
 Placeholders are substituted into the values of the parsed filter and never into its text, which prevents injection. In
 a `like` pattern the substituted text is escaped. `{{}` stands for a literal opening brace.
 
 A client chooses its own id. If the id is not a single topic level, each test that contains `{client}` counts against
-the client, also under `not`, so an id such as `a/b` cannot reach into the topics of the client `a`.
+the client, also under `not`, so an id such as `a/b` cannot reach into the topics of the client `a`. Likewise, a test
+counts against a user who lacks an attribute that the test refers to.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Final, TypeVar
 
@@ -47,9 +50,15 @@ Combining the filter with a subscription's multiplies their numbers of branches.
 """
 TEXT_LIMITS: Final = msgspec.structs.replace(DEFAULT_LIMITS, predicates=8192, list_values=4096, text_bytes=256 << 10)
 """Size limits for the text of a role's filter, which may list many more topics than a subscription."""
-_PLACEHOLDER: Final = re.compile("|".join(map(re.escape, (USER, CLIENT, BRACE))))
+ATTRIBUTE_NAME: Final = re.compile(r"\w[\w-]{0,63}")
+_PLACEHOLDER: Final = re.compile(
+    "|".join([*map(re.escape, (USER, CLIENT, BRACE)), rf"\{{user\.({ATTRIBUTE_NAME.pattern})\}}"])
+)
 
 T = TypeVar("T")
+AttributeValue = str | int | float
+Attributes = Mapping[str, AttributeValue]
+NO_ATTRIBUTES: Final[Attributes] = {}
 
 
 @lru_cache(maxsize=1024)
@@ -69,7 +78,7 @@ def check(text: str, conjunctions: int = CONJUNCTIONS) -> None:
     for node, _ in walk(tree):
         if isinstance(node, Range) and (found := _PLACEHOLDER.search(f"{node.low} {node.high}")):
             raise FilterError(f"{found[0]} cannot be used in between; use >= and <=")
-    somebody = filled(tree, "somebody", "something")
+    somebody = filled(tree, "somebody", "something", {name: f"some {name}" for name in unfilled(text)})
     try:
         normal_form(somebody, msgspec.structs.replace(DEFAULT_LIMITS, conjunctions=conjunctions))
     except FilterError as error:
@@ -85,38 +94,62 @@ def quoted(text: str) -> str:
 
 def uses_client(text: str) -> bool:
     """Return whether a role's filter has the placeholder `{client}`."""
+    return any(CLIENT in one for one in strings_in(text))
+
+
+def strings_in(text: str) -> list[str]:
+    """Return the string values of a role's filter, which may contain placeholders."""
     tree = tree_of(text)
-    return tree is not None and any(_names_client(node) for node, _ in walk(tree))
+    return [] if tree is None else [one for node, _ in walk(tree) for one in _strings_of(node)]
 
 
-def filled(tree: Tree, user: str, client: str = "", *, is_negated: bool = False) -> Tree:
+def attributes_in(values: Iterable[object]) -> set[str]:
+    """Return the names of the user attributes that the strings among these values refer to."""
+    return {name for one in values if isinstance(one, str) for name in _PLACEHOLDER.findall(one) if name}
+
+
+def unfilled(text: str) -> Attributes:
+    """Return attributes whose values are their own placeholders, for examining a role's filter without a user."""
+    return {name: f"{{user.{name}}}" for name in attributes_in(strings_in(text))}
+
+
+def filled(
+    tree: Tree, user: str, client: str = "", attributes: Attributes = NO_ATTRIBUTES, *, is_negated: bool = False
+) -> Tree:
     """Return the filter tree with its placeholders replaced."""
     if isinstance(tree, And | Or):
-        return type(tree)(tuple(filled(operand, user, client, is_negated=is_negated) for operand in tree.operands))
+        return type(tree)(tuple(filled(one, user, client, attributes, is_negated=is_negated) for one in tree.operands))
     if isinstance(tree, Not | IsNotTrue):
-        return type(tree)(filled(tree.operand, user, client, is_negated=not is_negated))
+        return type(tree)(filled(tree.operand, user, client, attributes, is_negated=not is_negated))
     if not isinstance(tree, Comparison | Membership | StringMatch):
         return tree
-    if not is_topic_level(client) and _names_client(tree):
+    strings = _strings_of(tree)
+    lacks_client = not is_topic_level(client) and any(CLIENT in one for one in strings)
+    if lacks_client or not attributes_in(strings) <= attributes.keys():
         either = KindTest(tree.attribute, "exists"), KindTest(tree.attribute, "missing")
         return Or(either) if is_negated else And(either)  # the constants true and false
     if isinstance(tree, Comparison):
-        return Comparison(tree.attribute, tree.operator, filled_value(tree.value, user, client))
+        return Comparison(tree.attribute, tree.operator, filled_value(tree.value, user, client, attributes))
     if isinstance(tree, Membership):
-        return Membership(tree.attribute, tuple(filled_value(value, user, client) for value in tree.values))
-    if tree.operator == "like":
-        user, client = escape_like(user), escape_like(client)
-    return StringMatch(tree.attribute, tree.operator, filled_value(tree.text, user, client))
+        return Membership(tree.attribute, tuple(filled_value(one, user, client, attributes) for one in tree.values))
+    escape = escape_like if tree.operator == "like" else str
+    return StringMatch(tree.attribute, tree.operator, _filled_text(tree.text, user, client, attributes, escape))
 
 
-def filled_value(value: T, user: str, client: str = "") -> T:
+def filled_value(value: T, user: str, client: str, attributes: Attributes) -> T | AttributeValue:
+    """Replace the placeholders in a value. A string that is only an attribute's placeholder may become a number."""
     if not isinstance(value, str):
         return value
+    whole = _PLACEHOLDER.fullmatch(value)
+    return attributes[whole[1]] if whole and whole[1] else _filled_text(value, user, client, attributes, str)
+
+
+def _filled_text(text: str, user: str, client: str, attributes: Attributes, escape: Callable[[str], str]) -> str:
     texts = {USER: user, CLIENT: client, BRACE: "{"}
-    return _PLACEHOLDER.sub(lambda found: texts[found[0]], value)  # type: ignore[return-value]
+    return _PLACEHOLDER.sub(lambda found: escape(str(attributes[found[1]]) if found[1] else texts[found[0]]), text)
 
 
-def _names_client(node: Tree) -> bool:
+def _strings_of(node: Tree) -> list[str]:
     values: tuple[object, ...] = ()
     if isinstance(node, Comparison):
         values = (node.value,)
@@ -124,4 +157,4 @@ def _names_client(node: Tree) -> bool:
         values = node.values
     elif isinstance(node, StringMatch):
         values = (node.text,)
-    return any(isinstance(value, str) and CLIENT in value for value in values)
+    return [value for value in values if isinstance(value, str)]

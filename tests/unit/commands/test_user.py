@@ -208,7 +208,7 @@ def test_what_a_user_may_do_is_explained(path: Path) -> None:
         (
             (),
             0,
-            'role:    station\npublish: kind == "air", with {"station": "{user}"} written into it\n'
+            'role:    station\npublish: kind == "air", with {"station": "roof"} written into it\n'
             "receive: district == 3\n",
         ),
     ]
