@@ -63,6 +63,8 @@ _SHAPE = re.compile(
     """,
     re.VERBOSE | re.ASCII | re.IGNORECASE,
 )
+_NEGATIVE = re.compile(r"(\d[^()+-]*)-|\((\d[^()+-]*)\)", re.ASCII)
+"""Matches a negative number as accounting programs write it: `20.2-` or `(20.2)`."""
 _DECIMALS = re.compile(r"\.\d{1,2}(?!\d)|\.\d{4}", re.ASCII)
 _PADDED = re.compile(r"\n-?0\d", re.ASCII)
 _WIDE = {0x2212: "-", **{code: chr(code - 0xFEE0) for code in range(0xFF0B, 0xFF1A)}}
@@ -84,7 +86,7 @@ class Odd:
     text: str = ""
     reason: str = ""
     """What is wrong with the cell, such as `is text in a column of numbers`; "" for an empty cell."""
-    value: str | None = None
+    value: Value | None = None
     """The value to publish instead, or None to omit the attribute."""
     refused: bool = False
     """Whether the whole row must be rejected."""
@@ -163,6 +165,9 @@ def shape_of(cell: str) -> str:
         return "word"
     match = _SHAPE.fullmatch(_typed(cell))
     if match is None:
+        negative = _NEGATIVE.fullmatch(_typed(cell))
+        if negative and (shape := shape_of(negative[1] or negative[2])) in NUMBERS:
+            return shape
         return "missing" if cell.lower() in MISSING else "mixed" if re.search(r"\d", cell) else "word"
     shape = match.lastgroup or "word"
     if shape == "whole" and not INTEGER_MIN <= int(_typed(cell)) <= INTEGER_MAX:
@@ -302,6 +307,10 @@ def number_of(text: str, decimal: str) -> Value | Odd:
             if _is_in_range(number, plain):
                 return number
             return Odd(text, "is beyond the range of numbers, and is published as text", text)
+        if negative := _NEGATIVE.fullmatch(_typed(text)):
+            amount = number_of((negative[1] or negative[2]).strip(), decimal)
+            if isinstance(amount, int | float):  # reported, because parentheses can also mark a doubtful value
+                return Odd(text, "is read as a negative number", -amount)
     return Odd(text, "is text in a column of numbers", text)
 
 
