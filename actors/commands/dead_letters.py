@@ -45,14 +45,16 @@ def print_letters(config_path: str | None, slot: int | None = None, client: str 
 def _letters(config: Config, slot: int | None, client: str | None) -> Iterator[bytes]:
     from actors.storage.session_stores import read_dead_letters
 
-    lines = read_dead_letters(config)  # a letter may have been resent by another connection point
-    in_slot = None if slot is None else set(read_dead_letters(config, slot))
-    for line in pending_letters(lines):
+    lines = list(pending_letters(read_dead_letters(config)))  # another connection point may have resent a letter
+    if slot is not None:
+        pending = set(lines)
+        lines = [line for line in read_dead_letters(config, slot) if line in pending]
+    for line in lines:
         owners: tuple[str | None, ...] = (None,)
         with contextlib.suppress(msgspec.DecodeError):
             client_id = msgspec.json.decode(line, type=Letter).client_id
             owners = (None, client_id, sink_of(client_id))
-        if client in owners and (in_slot is None or line in in_slot):
+        if client in owners:
             yield line
 
 

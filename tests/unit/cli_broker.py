@@ -43,7 +43,7 @@ class FakeBroker:
         self, url: str, *, client_id: str | None = None, **login: str | None
     ) -> contextlib.AbstractAsyncContextManager[FakeClient]:
         self.urls.append(url)
-        self.logins.append({name: value for name, value in login.items() if value is not None})
+        self.logins.append({name: value for name, value in login.items() if value not in (None, False)})
         return self._connected(client_id or "drawn")
 
     @contextlib.asynccontextmanager

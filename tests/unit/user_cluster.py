@@ -31,6 +31,8 @@ class UserCluster:
             for peer in self.control.running:
                 if peer.layer == CONNECTION_POINT:
                     self.control.say(peer, UsersInForce(users.version))
+        if question.command == "clients":  # no connection point is here to answer
+            return Answer(b'{"clients": []}', "")
         return self.control.raw(question.command, question.arguments)
 
     def connect(self, client_id: str) -> None:

@@ -52,10 +52,10 @@ class Site(LocalCluster):
         site = self
 
         class Placing(Coordinator):
-            def start(self):
+            def start(self, *arguments):
                 self.handle(site.nodes())
                 self.handle(site.nodes())
-                return site.noted(super().start())
+                return site.noted(super().start(*arguments))
 
             def handle(self, event):
                 return site.noted(super().handle(event))

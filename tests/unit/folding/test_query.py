@@ -211,7 +211,8 @@ def test_editors_know_what_goes_together(rule: str) -> None:
     known = getattr(keywords, name)
     needed = {word for word, kind in known.__annotations__.items() if "Required[" in str(kind)}
     assert needed == {rule, *NEEDED.get(rule, ())}
-    assert set(known.__annotations__) == {rule, *OPTIONS[rule], "ordered", "at", "late", "shared", "lifetime"}
+    common = ("ordered", "at", "late", "shared", "lifetime", "since", "before", "warm", "partial")
+    assert set(known.__annotations__) == {rule, *OPTIONS[rule], *common}
     assert inspect.getsource(SubscribeMethod).count(f"Unpack[keywords.{name}]") == 1
 
 

@@ -38,11 +38,11 @@ def test_a_login_is_welcomed_with_the_limits_in_force() -> None:
     connection = edge.connect()
     edge.say(connection, hello("lab"))
     limits = (10_000, 8, 400, 4096, 256, 65_536, 3)
-    assert edge.heard(connection) == [
-        frames.Welcome(
-            frames.VERSION, 1 << 20, *limits, judges=True, replaces=True, context={}, defines=True, retires=True
-        )
-    ]
+    features = ("judges", "replaces", "defines", "retires", "decompresses", "rejects", "interest")
+    (welcome,) = edge.heard(connection)
+    assert welcome == frames.Welcome(
+        frames.VERSION, 1 << 20, *limits, context={}, now_us=welcome.now_us, **dict.fromkeys(features, True)
+    )
     assert edge.to_peers() == [(COORDINATOR_PEER, SessionOpened("lab", edge.key(connection), 5))]
     assert connection not in edge.closed
 
