@@ -13,7 +13,7 @@ import msgspec
 from actors.commands.choosing import chosen_config, given_config, named_config
 from actors.commands.failures import CommandFailure
 from actors.commands.operations import duration, table
-from actors.commands.options import cluster_option, json_option
+from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from cluster.config import Config
 
@@ -117,7 +117,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
 def reload(config_path: str | None) -> None:
     """Restart the sink process with the sinks that are now in the configuration file. The cluster keeps running.
 
-    Files with secrets are read again, and paused sinks resume. The queue of a removed or renamed sink is deleted.
+    Files with secrets are read again, and paused sinks resume. A removed sink keeps its queue until `sink prune`.
 
     \b
     kittiwake sink reload --config cluster.yaml
@@ -135,6 +135,35 @@ def reload(config_path: str | None) -> None:
     if not has_started:
         click.echo("the new settings are not fully in effect yet", err=True)
     _show(run(lambda _: _read_sinks(config)), as_json=False)
+
+
+@sink.command(short_help="Delete the queues of removed sinks.")
+@cluster_option
+def prune(config_path: str | None) -> None:
+    """Delete the queues of the sinks that the running cluster no longer has, with their undelivered notifications.
+
+    \b
+    kittiwake sink prune
+    """
+    from actors.commands.admin_client import open_admin
+    from actors.sinks.sink import client_id_of
+    from actors.sinks.supervisor import reloaded_sinks
+
+    config = chosen_config(config_path)
+    admin = open_admin(config)
+    rows = run(lambda _: admin.sinks())["sinks"].values()
+    if any("client_id" not in row for row in rows):
+        raise CommandFailure("the sink process has not started yet; repeat the command")
+    # The sink process's report can be older than a reload.
+    configured = (reloaded_sinks(config) or {}).items()
+    kept = [*(row["client_id"] for row in rows), *(client_id_of(*one) for one in configured)]
+    result = run(lambda _: admin.end_sink_sessions(kept))
+    for client_id, count in result["ended"].items():
+        click.echo(f"deleted {client_id}, with {plural(count, 'notification')}")
+    if result["busy"] or result["missing"]:
+        raise CommandFailure("a sink is still connected or moving, or a connection point is down; repeat the command")
+    if not result["ended"]:
+        click.echo("no removed sink has a queue")
 
 
 def _configuration_file(config_path: str | None) -> str | None:

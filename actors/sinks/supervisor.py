@@ -26,8 +26,9 @@ from actors.storage.shared_store import open_store, read_document
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.config.changes import with_changes
-from cluster.config.sinks import Sink
+from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.errors import KittiwakeError
+from cluster.users.names import INTERNAL_USER
 
 RELOADED = "sinks.json"
 """The name of the file or the store's document that has the reloaded settings."""
@@ -101,10 +102,13 @@ async def wait_for_start(admin: Admin, revision: str = "") -> bool:
 async def supervise_sinks(
     config: Config, run: RunFile, read_reloaded: Callable[[], Awaitable[bytes | None]], log: Callable[[str], None]
 ) -> None:
-    """Run the sink process while there are sinks, and end the sessions of removed sinks, until cancelled."""
+    """Run the sink process while there are sinks, until cancelled.
+
+    The queues of removed sinks are only logged, because one start with the wrong file must not delete them.
+    """
     admin, run_id = admin_of(run, config=config), _run_id(run)
     revision: str | None = None
-    is_tidy = False
+    has_logged = False
     async with contextlib.AsyncExitStack() as process:
         while True:
             with contextlib.suppress(KittiwakeError, OSError):  # the store or the coordinator is unavailable
@@ -112,18 +116,28 @@ async def supervise_sinks(
                 if wanted.revision != revision:
                     changes = (await admin.configuration(with_changes=True))["changes"] if wanted.revision else {}
                     await process.aclose()
-                    revision, is_tidy = wanted.revision, False
+                    revision, has_logged = wanted.revision, False
                     if wanted.sinks:
                         settings = msgspec.structs.replace(with_changes(config, changes), sinks=wanted.sinks), revision
                         await process.enter_async_context(ChildProcess("sink", ["actors.sinks"], [settings], log).run())
-                if not is_tidy:
+                if not has_logged:
                     if not wanted.sinks:
                         await admin.sinks({"revision": revision, "sinks": {}})
-                    result = await admin.end_sink_sessions([client_id_of(*one) for one in wanted.sinks.items()])
-                    for client_id, count in result["ended"].items():
-                        log(f"ended the session {client_id} of a removed sink; {count:,} notifications were queued")
-                    is_tidy = not result["busy"] and not result["missing"]
+                    has_logged = await _log_removed(admin, wanted.sinks, log)
             await asyncio.sleep(POLL_S)
+
+
+async def _log_removed(admin: Admin, sinks: dict[str, Sink], log: Callable[[str], None]) -> bool:
+    """Log the queues of removed sinks that had no user. Return False if a connection point has not replied."""
+    found = await admin.clients(f"{INTERNAL_USER}/{SESSION_PREFIX}")
+    if found["missing"]:
+        return False
+    configured = {client_id_of(*one) for one in sinks.items()}
+    for one in found["clients"]:
+        if one["client_id"] not in configured:
+            queued = f"{one['client_id']}, a removed sink, has {one['waiting']:,} queued notifications"
+            log(f"{queued}; `kittiwake sink prune` deletes them")
+    return True
 
 
 def _wanted(document: bytes | None, configured: Reloaded) -> Reloaded:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.config.sinks import sink_of
+from cluster.config.sinks import SESSION_VARIABLE, sink_of
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
@@ -80,7 +80,8 @@ def _end_sink_sessions(
 ) -> None:
     """End the sessions of all sinks except the listed ones. Connected and migrating sessions are counted as busy."""
     kept = msgspec.json.decode(arguments, type=set[str])
-    removed = [one for one in resident if sink_of(one.client_id) and one.client_id not in kept]
+    sinks = (one for one in resident if sink_of(one.client_id) and SESSION_VARIABLE in one.context)
+    removed = [one for one in sinks if one.client_id not in kept]
     idle = [one for one in removed if not one.window and one.frozen_to is None]
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:

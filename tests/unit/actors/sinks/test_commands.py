@@ -16,7 +16,8 @@ from actors.edge.broker import single_process_broker
 from actors.sinks.supervisor import running_sinks
 from cluster.config import load_config
 from cluster.errors import ConfigError
-from tests.unit.actors.sinks.harness import Receiver, letters, numbered, publish, until
+from tests.edge_broker import edge_broker
+from tests.unit.actors.sinks.harness import Receiver, letters, numbered, publish, running, until
 
 HOOK = "webhook: {url: 'http://127.0.0.1/'}"
 
@@ -88,9 +89,25 @@ def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
                 assert "added" in await kittiwake("sink", "reload")
                 await publish(broker, [{"m": 1}])
                 await until(lambda: len(log) == 2 and receiver.accepted[-1].attributes == {"m": 1})
+                assert await kittiwake("sink", "prune") == "deleted kittiwake/_sink/broken, with 4 notifications\n"
+                assert "no removed sink" in await kittiwake("sink", "prune")
 
     asyncio.run(scenario())
-    assert log == [
-        "the sink process has ended (signal 9) and is started again",
-        "ended the session kittiwake/_sink/broken of a removed sink; 3 notifications were queued",
-    ]
+    assert log[0] == "the sink process has ended (signal 9) and is started again"
+    assert log[1].startswith("kittiwake/_sink/broken, a removed sink, has ")
+
+
+def test_a_start_without_a_sink_keeps_its_queue(tmp_path):
+    async def scenario():
+        async with Receiver(lambda _: 503) as receiver:
+            sinks, log = {"a": {"filter": "exists n", "webhook": {"url": receiver.url}}}, []
+            async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a"):
+                await publish(broker, numbered(3))
+            async with edge_broker(tmp_path) as broker, running_sinks(broker.config, log.append):
+                await until(lambda: log)
+                assert "has 3 queued" in log[0]
+            receiver.respond = lambda _: 200
+            async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a"):
+                await until(lambda: receiver.numbers == [0, 1, 2])
+
+    asyncio.run(scenario())
