@@ -1,3 +1,4 @@
+import logging
 import sys
 from importlib import import_module
 
@@ -6,4 +7,5 @@ COMMANDS = ("footprint", "drain", "bytes", "day")
 if __name__ == "__main__":
     if not sys.argv[1:] or sys.argv[1] not in COMMANDS:
         sys.exit(f"usage: python -m bench.edge {{{','.join(COMMANDS)}}} [--help]")
+    logging.getLogger("kittiwake").setLevel(logging.ERROR)  # the clients would report every cut and kill
     sys.exit(import_module(f"bench.edge.{sys.argv[1]}").main(sys.argv[2:]))

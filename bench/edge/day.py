@@ -19,7 +19,6 @@ import argparse
 import asyncio
 import contextlib
 import json
-import logging
 import math
 import random
 import struct
@@ -227,7 +226,6 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if min(options.seconds, options.interval) <= 0 or options.cuts < 1 or options.kills < 0:
         parser.error("--seconds, --interval and --cuts must be positive, and --kills must not be negative")
-    logging.getLogger("kittiwake").setLevel(logging.ERROR)  # the sensors would report every kill
     results = asyncio.run(replay(options))
     show(results, as_json=options.json)
     errors = results["errors"]

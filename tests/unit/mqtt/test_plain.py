@@ -10,11 +10,11 @@ import pytest
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, MATCHER, Died, OperatorRequest, Peer, Tick
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
-from cluster.mqtt.link import MqttLink, MqttSettings
+from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.plain_reading import PlainReader
-from cluster.mqtt.publishing import MqttPublishing
+from cluster.mqtt.publishing import publication_of
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.content import payload_attributes
@@ -32,7 +32,7 @@ TOPICS = ["a", "a/b", "a/ñ", "a/b/c", "a/x/y/c", "ab", " a", "$own/x", "$SYS/br
 def test_a_plain_packet_is_read_like_any_other(version, settings):
     rng, topics, taken = random.Random(version), KnownTopics(), 0
     payloads = PayloadReader((PayloadRule("a/{room}"),), settings.attributes, settings.string_bytes)
-    plain, general = PlainReader(settings, topics, payloads), MqttPublishing(MqttLink(), settings, payloads)
+    plain = PlainReader(settings, topics, payloads)
     login = encode(ConnectPacket(version=version, client_id="a"), version)
     for _ in range(4000):
         text = rng.choice("xñ").encode() * (rng.choice([0, 105, 1000, 2030]) + rng.randrange(20))
@@ -52,7 +52,7 @@ def test_a_plain_packet_is_read_like_any_other(version, settings):
         if found is not None:
             taken += 1
             (packet,) = packets
-            assert found == (packet, general._pack(packet))
+            assert found == (packet, publication_of(packet, settings, payloads))
             assert (packet.qos, reader.pending) == (packet.packet_id > 0, 0)
     assert taken > 300
 
