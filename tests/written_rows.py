@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from cluster.output.disk import Disk
 from cluster.output.manifest import Claim, Segment
-from cluster.output.rows import Row, RowColumns
+from cluster.output.rows import Row, table_of
 from cluster.output.slot_log import SlotLog
 
 
@@ -16,9 +16,5 @@ def write_rows(disk: Disk, slot: int, rows: Iterable[Row]) -> list[Segment]:
     The rows get new offsets that continue the log.
     """
     log = SlotLog(disk, slot, Claim("", 0))
-    columns = RowColumns(slot)
-    offset = log.manifest.next
-    for row in rows:
-        columns.add(row._replace(offset=offset))
-        offset += 1
-    return log.seal(columns.table(), offset)
+    table = table_of(slot, [row._replace(offset=offset) for offset, row in enumerate(rows, log.manifest.next)])
+    return log.seal(table, log.manifest.next + len(table))

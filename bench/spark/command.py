@@ -45,7 +45,7 @@ from bench.common.printing import show
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim
 from cluster.output.reader import open_log
-from cluster.output.rows import Row, RowColumns
+from cluster.output.rows import Row, table_of
 from cluster.output.slot_log import SlotLog
 from cluster.readings.generator import CityGenerator
 from cluster.spark import read, session
@@ -100,11 +100,11 @@ def fill(folder: Path, rows: int, slots: int) -> float:
         mine = rows // slots + (slot < rows % slots)
         log = SlotLog(LocalDisk(folder), slot, Claim())
         for first in range(0, mine, SEALED_ROWS):
-            columns = RowColumns(slot)
+            made = []
             stop = min(first + SEALED_ROWS, mine)
             for offset in range(first, stop):
                 time_us = START_US + 3 * DAY_US * offset // mine
-                columns.add(
+                made.append(
                     Row(
                         offset,
                         1 + 4 * offset // mine,
@@ -119,7 +119,7 @@ def fill(folder: Path, rows: int, slots: int) -> float:
                         ["dashboard", "lab"],
                     )
                 )
-            log.seal(columns.table(), stop)
+            log.seal(table_of(slot, made), stop)
     return sum(one.bytes for one in open_log(folder).segments()) / rows
 
 

@@ -7,8 +7,8 @@ strictly by sequence number.
 Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
 while the originals are in flight. Both reach the same exit point, because it is chosen by publisher. Each path is
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
-acknowledged but not delivered. Without a matched output, a batch that holds only device readings needs no state per
-publisher (`rounds.py`).
+acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`),
+unless its acknowledgements must wait for the matched output.
 
 View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
 nothing that precedes it can still arrive:
@@ -273,7 +273,8 @@ class ExitPoint:
     def _release(self, share: Share) -> None:
         results = [share.results[slot] for slot in sorted(share.results)]
         self._rounds.split_for(share.runs)
-        if self._handover is None and self._written is None and not results[0].rejected and are_readings(share.runs):
+        is_round = self._handover is None and not results[0].rejected and are_readings(share.runs)
+        if is_round and (self._written is None or self._written.takes_round(share.runs)):
             self._release_round(share.runs, results)
             return
         owed: list[Waiting] = []  # per run
@@ -325,6 +326,8 @@ class ExitPoint:
 
     def _release_round(self, runs: list[Run], results: list[Result]) -> None:
         """Deliver a batch of well-formed device readings, and track the matched ones as one unit if possible."""
+        if self._written is not None:
+            self._out += self._written.append_round(runs, results)
         matched, parts = merged = joined(runs, results, ())
         self.counters["released"] += len(runs)
         self.counters["matched"] += len(matched)
@@ -350,6 +353,8 @@ class ExitPoint:
         key = (run.publisher, run.instance)
         publisher = self._publisher(key, run)
         publisher.released = max(publisher.released, run.first_sequence)
+        if self._written is not None:
+            publisher.covered = max(publisher.covered, run.first_sequence)
         pending = Pending(waits, run.client, run.first_sequence, [], False, MATCHED, waits)
         publisher.pending.append(pending)
         self._settlement.tokens[token] = (key, publisher, pending)

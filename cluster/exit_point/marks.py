@@ -13,7 +13,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate, compress
 
 from cluster.messages.matched import Matched
 from cluster.wire.columns import UINT32, unpack
@@ -39,18 +40,46 @@ class WrittenMarks:
 
     def take(self, matched: Matched) -> None:
         """Update the watermarks from an output record. Each publisher's records must be passed in order."""
-        hits = sorted(
-            {
-                place
-                for one in matched.hits
-                for place, count in zip(unpack(UINT32, one.matched), unpack(UINT32, one.notifications), strict=True)
-                if count
-            }
-        )
-        first = 0
-        for run in matched.runs:
+        self._take(matched, range(len(matched.runs)))
+
+    def take_all(self, records: Sequence[Matched]) -> list[Key]:
+        """Update the watermarks from output records. Return their publishers, with the most recent one last.
+
+        A run has no effect once a later one reports it as acknowledged. Skipping those leaves one run per device.
+        """
+        settled: dict[Key, int] = {}
+        effective: list[tuple[Matched, list[int]]] = []
+        for matched in reversed(records):
+            indexes = []
+            at = len(matched.runs)
+            for run in reversed(matched.runs):
+                at -= 1
+                key = run.publisher, run.instance
+                if key not in settled:
+                    settled[key] = run.settled
+                elif run.first_sequence + run.count - 1 <= settled[key]:
+                    continue
+                indexes.append(at)
+            if indexes:
+                effective.append((matched, indexes[::-1]))
+        for matched, indexes in reversed(effective):
+            self._take(matched, indexes)
+        return list(reversed(settled))
+
+    def _take(self, matched: Matched, indexes: Iterable[int]) -> None:
+        """Update the watermarks from the runs at these indexes of a record."""
+        places: set[int] = set()
+        for one in matched.hits:
+            places.update(compress(unpack(UINT32, one.matched), unpack(UINT32, one.notifications)))
+        hits = sorted(places)
+        firsts = [0, *accumulate([run.count for run in matched.runs])]
+        for at in indexes:
+            run, first = matched.runs[at], firsts[at]
             key = run.publisher, run.instance
             self._raise(key, run.first_sequence + run.count - 1)
+            if run.count == 1 and run.settled == run.first_sequence - 1 and not run.skipped and first in places:
+                self.unmatched.pop(key, None)  # fast path for a device's matched reading
+                continue
             ranges = self.unmatched.get(key) or Ranges()
             shift = run.first_sequence - first
             decided = first + run.skipped
@@ -63,7 +92,6 @@ class WrittenMarks:
             _add(ranges, decided + shift, stop - 1 + shift)
             ranges.forget(run.settled)
             self._keep(key, ranges)
-            first = stop
 
     def put(self, key: Key, upto: int, unmatched: Iterable[tuple[int, int]]) -> None:
         """Raise a publisher's last written sequence number, and replace its ranges of unmatched publications."""

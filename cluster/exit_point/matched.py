@@ -16,7 +16,7 @@ import numpy as np
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
-from cluster.wire.content import CONTENT, take_content
+from cluster.wire.content import CONTENT, CONTINUED
 from cluster.wire.results import PER_SEPARATOR, SCOPE_ATTRIBUTE
 
 FEW = 64
@@ -35,7 +35,11 @@ def stored_attributes(publication: bytes) -> dict[str, bool | int | float | str 
     if CONTENT in attributes and not (
         SCOPE_ATTRIBUTE in attributes and str(attributes[CONTENT]).startswith(PER_SEPARATOR)
     ):
-        take_content(attributes)
+        del attributes[CONTENT]
+        if CONTINUED in attributes:
+            number = 1
+            while attributes.pop(f"{CONTENT}{number}", None) is not None:
+                number += 1
     return attributes
 
 

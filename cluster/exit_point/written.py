@@ -19,12 +19,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Sequence
+from operator import attrgetter
 
 from cluster.exit_point.handover import Publisher, Waiting
 from cluster.exit_point.marks import WrittenMarks
-from cluster.exit_point.matched import HitColumns, hits_of
-from cluster.messages import AppendOutput, NotStored, OutputState, Run, Stored
+from cluster.exit_point.matched import HitColumns, hits_of, matched_places
+from cluster.messages import AppendOutput, NotStored, OutputState, Result, Run, Stored
 from cluster.messages.matched import Matched, MatchedRun
+
+_is_stored = attrgetter("stored")
+_key_of = attrgetter("publisher", "instance")
 
 
 class Written:
@@ -125,9 +129,32 @@ class Written:
             )
             publisher.covered = max(publisher.covered, run.last_sequence)
             sync |= run.stored
+        return self._numbered(Matched(epoch, rows, kept, hits_of(answers)), sync=sync)
+
+    def takes_round(self, runs: Sequence[Run]) -> bool:
+        """Return whether `append_round` can write these device readings: none waits for a sync or may be written."""
+        if self.has_store or any(map(_is_stored, runs)):
+            return False
+        return not self._marks or self._marks.upto.keys().isdisjoint(map(_key_of, runs))
+
+    def append_round(self, runs: Sequence[Run], results: Sequence[Result]) -> list[AppendOutput]:
+        """Return the instruction that appends a round of device readings (`rounds.py`), if it has any rows."""
+        hits = hits_of(results)
+        if not hits:
+            return []
+        rows = len(hits[0].matched) // 4 if len(hits) == 1 else len(matched_places(hits))
+        kept = [
+            MatchedRun(
+                run.publisher, run.instance, run.first_sequence, 1, 0, run.time_us, run.published_us, 0, run.settled
+            )
+            for run in runs
+        ]
+        return [self._numbered(Matched(results[0].epoch, rows, kept, hits), sync=False)]
+
+    def _numbered(self, matched: Matched, *, sync: bool) -> AppendOutput:
         self._number += 1
-        self.counters["output_appended"] += rows
-        return AppendOutput(self._number, Matched(epoch, rows, kept, hits_of(answers)), sync)
+        self.counters["output_appended"] += matched.rows
+        return AppendOutput(self._number, matched, sync)
 
     def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
         """Skip retransmitted publications that were already written to disk before a crash.

@@ -1,35 +1,33 @@
 """Converts write-ahead records to Arrow tables.
 
-This runs in a thread of the exit point's process and decodes every publication's attributes. It calls `yield_gil` about
-every millisecond, so that it does not stall the exit point's state machine.
+This runs in a thread of the exit point's process, and is most of the cost of storing a publication. It therefore works
+on whole columns of many records at once, and only the attributes are decoded row by row. It calls `yield_gil` between
+steps of one or two milliseconds, so that it does not stall the exit point's state machine.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
+from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
-from cluster.exit_point.matched import rows_of, stored_attributes
-from cluster.messages.ids import SESSION_BITS, SESSION_MASK
-from cluster.output.rows import Row, RowColumns
+from cluster.exit_point.matched import stored_attributes
+from cluster.messages.ids import SESSION_BITS, SESSION_MASK, SUBSCRIPTION_BITS
+from cluster.output.rows import attribute_columns, decimals, fixed, lists, strings, table_of, times
+from cluster.output.schema import SCHEMA
 from cluster.output.write_ahead import Rows
+from cluster.wire.columns import U32, U64, cut
 
-YIELD_US = 1000
-ROW_US = 10
-SUBSCRIPTIONS_PER_US = 20
-"""The estimated number of subscription ids that are converted to Arrow per microsecond.
+GROUP_BYTES = 512 << 10
+"""Records are converted together until their payloads and matches reach this size."""
+STEP_BYTES = 128 << 10
+"""The size of the payloads that are decoded in one step, counting `ROW_BYTES` more for each."""
+ROW_BYTES = 32
 
-The conversion releases the GIL every YIELD_US microseconds. It estimates the elapsed time from this rate and from
-ROW_US, the time per row.
-"""
-PIECE_ROWS = 500
-PIECE_SUBSCRIPTIONS = 1 << 17
-PIECE_BYTES = 4 << 20
-"""The maximum size of the rows converted to Arrow in one call.
-
-With PIECE_ROWS and PIECE_SUBSCRIPTIONS, it ensures that a call holds the GIL for only 1 to 2 ms.
-"""
+_Column = np.ndarray[Any, Any]
 
 
 def client_name(client: int, names: Mapping[int, str]) -> str:
@@ -45,44 +43,115 @@ def table_of_rows(
     slot: int, records: Iterable[Rows], names: Mapping[int, str], yield_gil: Callable[[], None] = lambda: None
 ) -> pa.Table:
     """Convert an exit point's write-ahead records, in order, to an Arrow table with the output schema."""
-    pieces: list[pa.Table] = []
-    columns = RowColumns(slot)
-    left_us = YIELD_US
+    tables = [_Group(group).table(slot, names, yield_gil) for group in _groups(records)]
+    # Readers expect a single chunk. pyarrow releases the GIL while combining.
+    return pa.concat_tables(tables).combine_chunks() if tables else table_of(slot, [])
+
+
+def _groups(records: Iterable[Rows]) -> Iterator[list[Rows]]:
+    group: list[Rows] = []
     size = 0
     for record in records:
-        offset, released_us, matched = record.offset, record.released_us, record.matched
-        epoch = matched.epoch
-        for place, row in enumerate(rows_of(matched)):
-            run = row.run
-            clients = row.clients
-            subscriptions = row.subscriptions()
-            columns.add(
-                Row(
-                    offset + place,
-                    epoch,
-                    run.publisher,
-                    run.instance,
-                    row.sequence,
-                    run.published_us or None,
-                    run.time_us,
-                    released_us,
-                    stored_attributes(row.payload),
-                    subscriptions,
-                    sorted({client_name(client, names) for client in clients})
-                    if len(clients) != 1
-                    else [client_name(next(iter(clients)), names)],
-                )
-            )
-            left_us -= ROW_US + len(subscriptions) // SUBSCRIPTIONS_PER_US
-            size += len(row.payload)
-            if len(columns) == PIECE_ROWS or columns.subscriptions >= PIECE_SUBSCRIPTIONS or size >= PIECE_BYTES:
-                yield_gil()
-                pieces.append(columns.table())
-                columns = RowColumns(slot)
-                left_us = size = 0
-            if left_us <= 0:
-                left_us = YIELD_US
-                yield_gil()
-    pieces.append(columns.table())
-    # Readers expect a single chunk. pyarrow releases the GIL while combining.
-    return pa.concat_tables(pieces).combine_chunks()
+        group.append(record)
+        size += ROW_BYTES * len(record.matched.runs)
+        for hits in record.matched.hits:
+            size += len(hits.payload) + len(hits.numbers) + len(hits.clients)
+        if size >= GROUP_BYTES:
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
+
+
+def _ints(items: Sequence[Any], field: str) -> _Column:
+    return np.fromiter(map(attrgetter(field), items), np.int64, len(items))
+
+
+class _Group:
+    """Consecutive records, viewed as one batch. `exit_point.matched.rows_of` defines which rows they contain.
+
+    An *entry* is a publication in one matcher's results. The entries of the same publication form one row.
+    """
+
+    def __init__(self, records: list[Rows]) -> None:
+        self._records = records
+        batches = [record.matched for record in records]
+        self._runs = [run for batch in batches for run in batch.runs]
+        self._hits = [hits for batch in batches for hits in batch.hits]
+        counts = _ints(self._runs, "count")
+        run_begins = counts.cumsum() - counts
+        first_runs = np.cumsum([0, *(len(batch.runs) for batch in batches[:-1])])
+        entry_counts = [sum([len(hits.matched) for hits in batch.hits]) // 4 for batch in batches]
+        places = self._joined("matched") + run_begins[first_runs].repeat(entry_counts)
+        places, entries, place_of_entry = np.unique(places, return_index=True, return_inverse=True)
+        runs = np.searchsorted(run_begins, places, "right") - 1
+        in_run = places - run_begins[runs]
+        is_row = in_run >= _ints(self._runs, "skipped")[runs]
+        self._run, self._in_run, self._entry = runs[is_row], in_run[is_row], entries[is_row]
+        self._record = np.searchsorted(first_runs, self._run, "right") - 1
+        self._row_of_entry = np.where(is_row, is_row.cumsum() - 1, -1)[place_of_entry]
+        """-1 for the entries of duplicates, which are not stored."""
+
+    def _joined(self, field: str, kind: Any = U32) -> _Column:
+        return np.frombuffer(b"".join(map(attrgetter(field), self._hits)), kind).astype(np.int64)
+
+    def table(self, slot: int, names: Mapping[int, str], yield_gil: Callable[[], None]) -> pa.Table:
+        yield_gil()
+        columns = self._scalars(slot)
+        yield_gil()
+        columns |= self._matches(names)
+        parts = list(self._attributes(yield_gil))
+        columns |= {name: pa.chunked_array([part[name] for part in parts]) for name in parts[0]}
+        return pa.Table.from_arrays([columns[name] for name in SCHEMA.names], schema=SCHEMA)
+
+    def _scalars(self, slot: int) -> dict[str, Any]:
+        records, record, runs, run = self._records, self._record, self._runs, self._run
+        in_record = np.arange(len(record)) - np.searchsorted(record, record)
+        published = _ints(runs, "published_us")[run]
+        return {
+            "offset": fixed(_ints(records, "offset")[record] + in_record),
+            "slot": fixed(np.full(len(run), slot), np.int32, pa.int32()),
+            "epoch": fixed(_ints(records, "matched.epoch")[record]),
+            "publisher": strings([one.publisher for one in runs]).take(fixed(run)),
+            "instance": decimals([one.instance for one in runs]).take(fixed(run)),
+            "sequence": fixed(_ints(runs, "first_sequence")[run] + self._in_run),
+            "time_published": times(published, published != 0),
+            "time_accepted": times(_ints(runs, "time_us")[run]),
+            "time_released": times(_ints(records, "released_us")[record]),
+        }
+
+    def _matches(self, names: Mapping[int, str]) -> dict[str, Any]:
+        """Return the columns of each row's sorted subscription ids, and of its sorted, distinct client ids."""
+        rows = self._row_of_entry.repeat(self._joined("notifications"))
+        clients, client_codes = np.unique(self._joined("clients", U64), return_inverse=True)
+        matches = self._joined("matches")
+        # Each key holds a row, a client's rank and a subscription number, so that one sort orders all three.
+        width = max(len(clients), 1)
+        keys = (rows * width + client_codes).repeat(matches) << SUBSCRIPTION_BITS | self._joined("numbers")
+        keys = np.sort(keys[keys >= 0])
+        id_rows, codes = np.divmod(keys >> SUBSCRIPTION_BITS, width)
+        ids = clients[codes] << SUBSCRIPTION_BITS | keys & (1 << SUBSCRIPTION_BITS) - 1
+
+        named = [client_name(client, names) for client in clients.tolist()]
+        ranks = {name: rank for rank, name in enumerate(sorted(set(named)))}
+        keys = rows * width + np.array([ranks[name] for name in named], np.int64)[client_codes]
+        keys = np.sort(keys[keys >= 0])
+        name_rows, codes = np.divmod(keys[np.diff(keys, prepend=-1) > 0], width)
+        bounds = np.arange(len(self._run) + 1)
+        return {
+            "subscriptions": lists("subscriptions", np.searchsorted(id_rows, bounds), fixed(ids)),
+            "clients": lists("clients", np.searchsorted(name_rows, bounds), strings(list(ranks)).take(fixed(codes))),
+        }
+
+    def _attributes(self, yield_gil: Callable[[], None]) -> Iterator[dict[str, pa.Array]]:
+        """Decode the rows' payloads, and yield their attribute columns in one or more parts."""
+        lengths = self._joined("lengths")
+        entries = cut(b"".join([hits.payload for hits in self._hits]), lengths.tolist())
+        payloads = list(map(entries.__getitem__, self._entry.tolist()))
+        steps = (lengths[self._entry] + ROW_BYTES).cumsum() // STEP_BYTES
+        begins = (np.flatnonzero(np.diff(steps)) + 1).tolist()
+        for begin, end in zip([0, *begins], [*begins, len(payloads)], strict=True):
+            yield_gil()
+            decoded = list(map(stored_attributes, payloads[begin:end]))
+            yield_gil()
+            yield attribute_columns(decoded)

@@ -370,12 +370,7 @@ class SlotWriter:
 
     def _save_marks(self, file: WalFile) -> None:
         """Persist each publisher's last sequence number in a write-ahead file before the file is deleted."""
-        fresh: dict[Key, None] = {}
-        for rows in file.rows:
-            self._marks.take(rows.matched)
-            for run in rows.matched.runs:
-                fresh.pop((run.publisher, run.instance), None)
-                fresh[run.publisher, run.instance] = None  # keep the most recent publisher last
+        fresh = self._marks.take_all([rows.matched for rows in file.rows])
         while len(self._marks) > MARKS_REMEMBERED:
             self._marks.evict_oldest()
         position = self._marks_file.position

@@ -7,9 +7,23 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from cluster.messages import COORDINATOR_PEER, Acknowledge, Drained, Received, Recover, Run, client_key
+from cluster.exit_point.marks import WrittenMarks
+from cluster.messages import (
+    COORDINATOR_PEER,
+    Acknowledge,
+    AppendOutput,
+    Deliver,
+    Drained,
+    OutputMarks,
+    Received,
+    Recover,
+    Run,
+    client_key,
+)
 from cluster.wire.rounds import packed
 from tests.unit.exit_point.test_exit_point import VIEW, Bench, result
+from tests.unit.exit_point.test_output import Bench as OutputBench
+from tests.unit.exit_point.test_output import written
 from tests.unit.views import prepare, view
 
 HERE, THERE = client_key(0, 1), client_key(1, 1)
@@ -105,3 +119,24 @@ def history(seed, *, has_rounds):
 @pytest.mark.parametrize("seed", range(10))
 def test_each_reading_is_delivered_and_acknowledged_in_the_same_step_as_a_run_of_its_own(seed):
     assert history(seed, has_rounds=True) == history(seed, has_rounds=False)
+
+
+def test_a_round_is_written_before_it_is_delivered_and_leaves_no_state_per_device():
+    bench = OutputBench()
+    bench.join(result([reading(0), reading(1), reading(2)], {0: {HERE: [1]}, 2: {HERE: [1]}}))
+    assert [type(getattr(one, "message", one)) for one in bench.asked[1:]] == [AppendOutput, Deliver]
+    (append,) = bench.take(AppendOutput)
+    assert [row[:2] for row in written(append)] == [("d0", 1), ("d2", 1)]
+    assert (append.matched.rows, bench.machine.gauges()["publishers"]) == (2, 0)
+
+    bench.join(result([replace(reading(0, 2), is_single_reading=False)], {0: {HERE: [1]}}, sequence=4))
+    marks = WrittenMarks()
+    marks.take_all([append.matched, bench.take(AppendOutput)[0].matched])
+    assert list(marks.unmatched) == [("d1", 1)], "the unconfirmed reading of d0 is delivered again after a crash"
+
+
+def test_a_round_that_is_resent_after_a_crash_is_not_written_twice():
+    bench = OutputBench()
+    bench.feed(OutputMarks(WrittenMarks({("d1", 1): 1})))
+    bench.join(result([reading(0), reading(1)], {0: {HERE: [1]}, 1: {HERE: [1]}}))
+    assert [row[:2] for row in written(*bench.take(AppendOutput))] == [("d0", 1)]

@@ -7,17 +7,22 @@ import random
 import msgspec
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
-from cluster.exit_point.matched import FEW
+from cluster.exit_point.marks import WrittenMarks
+from cluster.exit_point.matched import FEW, rows_of, stored_attributes
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.output import sealing
+from cluster.output.rows import attributes_of
 from cluster.output.schema import SCHEMA
 from cluster.output.sealing import table_of_rows
 from cluster.output.write_ahead import Rows
 from cluster.wire.columns import U32, U64
+from cluster.wire.content import payload_attributes, take_content
 
 NAMES = {1: "lab", 2: "hall", 3: "roof"}
+VALUES = [1.5, -0.0, 7, -(2**63), 2**64 - 1, "", "é", True, False, None]
 
 
 def record(offset: int, matching: list[dict[int, list[int]]]) -> Rows:
@@ -59,28 +64,73 @@ def test_what_matched_is_listed_ascending_however_much_it_is(most: int) -> None:
         assert clients == sorted(NAMES[client] for client in given)
 
 
-@pytest.mark.parametrize(("rows", "numbers"), [(3 * sealing.PIECE_ROWS, 1), (200, 5000)])
-def test_it_breathes_by_what_rows_cost(rows: int, numbers: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sealing yields after at most an estimated millisecond of work plus one row. Chunks have the same bound."""
-    work: list[int] = [0]
-    pieces: list[tuple[int, int]] = []
-    add, table = sealing.RowColumns.add, sealing.RowColumns.table
+def test_sealing_yields_between_small_steps(monkeypatch):
+    monkeypatch.setattr(sealing, "STEP_BYTES", 100 * sealing.ROW_BYTES)
+    decoded = [0]
 
-    def counted(self: sealing.RowColumns, row: sealing.Row) -> None:
-        work[-1] += sealing.ROW_US + len(row.subscriptions) // sealing.SUBSCRIPTIONS_PER_US
-        add(self, row)
+    def counted(payload):
+        decoded[-1] += 1
+        return stored_attributes(payload)
 
-    def made(self: sealing.RowColumns) -> object:
-        pieces.append((len(self), self.subscriptions))
-        return table(self)
+    monkeypatch.setattr(sealing, "stored_attributes", counted)
+    assert len(table_of_rows(0, [record(0, [{1: [1]}] * 1000)], NAMES, lambda: decoded.append(0))) == sum(decoded)
+    assert max(decoded) <= 100
 
-    monkeypatch.setattr(sealing.RowColumns, "add", counted)
-    monkeypatch.setattr(sealing.RowColumns, "table", made)
-    records = [record(at, [{1: list(range(numbers))}]) for at in range(rows)]
-    found = table_of_rows(0, records, NAMES, lambda: work.append(0))
-    assert len(found) == rows == sum(count for count, _ in pieces)
-    one = sealing.ROW_US + numbers // sealing.SUBSCRIPTIONS_PER_US
-    assert max(work) < sealing.YIELD_US + one
-    assert max(count for count, _ in pieces) <= sealing.PIECE_ROWS
-    assert max(named for _, named in pieces) < sealing.PIECE_SUBSCRIPTIONS + numbers
-    assert len(pieces) > 1
+
+def random_records(rng):
+    """Yield records with several matchers and publishers, duplicates, unmatched publications and MQTT content."""
+    offset, sequences, settled = 0, dict.fromkeys("abé", 0), dict.fromkeys("abé", 0)
+    for epoch in range(60):
+        runs, payloads, hits = [], [], []
+        for name in rng.choices("abé", k=rng.randint(1, 4)):
+            count, first, skipped = rng.choice([1, 1, 5]), sequences[name] + 1, rng.choice([0, 0, 0, 1])
+            settled[name] = rng.choice([first - 1, settled[name]])
+            sequences[name] += count
+            runs.append(MatchedRun(name, 2**63, first, count, skipped, epoch, rng.choice([0, 9]), 0, settled[name]))
+            for _ in range(count):
+                content = payload_attributes(b"x" * rng.randrange(30), 0, False, 8) if rng.random() < 0.5 else {}
+                payloads.append(
+                    msgspec.msgpack.encode(content | {f"v{at}": rng.choice(VALUES) for at in range(epoch % 4)})
+                )
+        for matcher in range(rng.randint(1, 3)):
+            places = sorted(rng.sample(range(len(payloads)), rng.randint(1, len(payloads))))
+            matching = [{client: [matcher, 9 - matcher] for client in rng.sample(range(1, 6), at % 3)} for at in places]
+            columns = {"matched": np.array(places, U32).tobytes(), "payload": b"".join(payloads[at] for at in places)}
+            lengths = np.array([len(payloads[at]) for at in places], U32).tobytes()
+            hits.append(replace(record(0, matching).matched.hits[0], lengths=lengths, **columns))
+        rows = len(list(rows_of(Matched(epoch, 0, runs, hits))))
+        yield Rows(offset, 100 + epoch, 0, Matched(epoch, rows, runs, hits))
+        offset += rows
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_columns_hold_the_rows_of_the_records(seed, monkeypatch):
+    monkeypatch.setattr(sealing, "GROUP_BYTES", 8**seed)
+    records, names = list(random_records(random.Random(seed))), NAMES | {4: "lab"}
+    expected = [(one, at, row) for one in records for at, row in enumerate(rows_of(one.matched))]
+    table = table_of_rows(3, records, names)
+    table.validate(full=True)
+    for found, (one, at, row) in zip(table.to_pylist(), expected, strict=True):
+        attributes = msgspec.msgpack.decode(row.payload)
+        take_content(attributes)
+        assert repr(sorted(attributes_of(found).items())) == repr(sorted(attributes.items()))
+        identity = one.offset + at, 3, one.matched.epoch, row.run.publisher, 2**63, row.sequence
+        assert tuple(found.values())[:6] == identity
+        stamps = [time and time.microsecond for time in list(found.values())[6:9]]
+        assert stamps == [row.run.published_us or None, row.run.time_us, one.released_us]
+        assert found["subscriptions"] == list(row.subscriptions())
+        assert found["clients"] == sorted({sealing.client_name(client, names) for client in row.clients})
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_skipping_acknowledged_runs_gives_the_same_marks(seed):
+    records = [one.matched for one in random_records(random.Random(seed))]
+    singly, together = WrittenMarks(), WrittenMarks()
+    for first in range(0, len(records), 6):
+        for matched in records[first : first + 6]:
+            singly.take(matched)
+        fresh = together.take_all(records[first : first + 6])
+        assert list(together.upto.items()) == list(singly.upto.items())
+        assert fresh == list(singly.upto)[-len(fresh) :]
+        unmatched = [{key: one.pairs() for key, one in marks.unmatched.items()} for marks in (singly, together)]
+        assert unmatched[0] == unmatched[1]
