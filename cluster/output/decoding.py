@@ -32,6 +32,7 @@ They take 64 MiB if each row has a 64 KiB string.
 """
 TABLE_BYTES = 1 << 30
 """Larger tables stay chunked, because one Arrow chunk holds at most 2 GiB of text."""
+_NAMES = [f"{column}.key_value.key" for column in ("numbers", "integers", "strings", "flags")]
 
 
 def read_segment(
@@ -77,6 +78,27 @@ def read_batches(
     return _batches(data, segment, columns or SCHEMA.names, filter, rows_max, offsets)
 
 
+def scan_batches(
+    disk: Disk, segment: Segment, columns: list[str], rows_max: int, offsets: range
+) -> Iterator[pa.RecordBatch]:
+    """Like `read_batches`, but attribute names may stay dictionary-encoded, which is faster to decode and to search."""
+    # Segments of unknown decoded size are read in small batches and joined, which needs plain names.
+    file = _opened(_whole(disk, segment), segment, _NAMES if segment.step else None)
+    return _in_range(file, segment, columns, rows_max, offsets)
+
+
+def _in_range(
+    file: pq.ParquetFile, segment: Segment, columns: list[str], rows_max: int, offsets: range
+) -> Iterator[pa.RecordBatch]:
+    needed = list(dict.fromkeys([*columns, "offset"]))
+    for group in _with_offsets(file, offsets):  # one at a time, because each has its own dictionaries
+        for batch in _decoded(file, segment, needed, [group], rows_max):
+            ascending = int64s(pa.chunked_array([batch.column("offset")]))
+            first, stop = np.searchsorted(ascending, (offsets.start, offsets.stop)).tolist()
+            if first < stop:
+                yield batch.slice(first, stop - first).select(columns)
+
+
 def _batches(
     data: bytes,
     segment: Segment,
@@ -87,12 +109,7 @@ def _batches(
 ) -> Iterator[pa.RecordBatch]:
     file = _opened(data, segment)
     if offsets is not None and filter is None:
-        needed = list(dict.fromkeys([*columns, "offset"]))
-        for batch in _decoded(file, segment, needed, _with_offsets(file, offsets), rows_max):
-            ascending = int64s(pa.chunked_array([batch.column("offset")]))
-            first, stop = np.searchsorted(ascending, (offsets.start, offsets.stop)).tolist()
-            if first < stop:
-                yield batch.slice(first, stop - first).select(columns)
+        yield from _in_range(file, segment, columns, rows_max, offsets)
         return
     groups = None
     if offsets is not None:
@@ -154,9 +171,9 @@ def measure(disk: Disk, segment: Segment) -> MemoryTaken:
     return taken
 
 
-def _opened(data: bytes, segment: Segment) -> pq.ParquetFile:
+def _opened(data: bytes, segment: Segment, as_dictionary: list[str] | None = None) -> pq.ParquetFile:
     with _decoding(segment):
-        return pq.ParquetFile(pa.BufferReader(data))
+        return pq.ParquetFile(pa.BufferReader(data), read_dictionary=as_dictionary)
 
 
 @contextmanager

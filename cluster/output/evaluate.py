@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -68,12 +69,13 @@ class _Attribute:
     absent: Rows
 
 
-@dataclass(slots=True)
+@dataclass
 class _Entries:
     """The entries of a map or list column, flattened into arrays that give each entry's row and attribute name."""
 
-    rows: Rows
-    codes: npt.NDArray[np.int64]
+    begins: npt.NDArray[np.int32]
+    """The index of each row's first entry, and that of the end, in the column's unsliced arrays."""
+    codes: npt.NDArray[np.int32]
     names: dict[str, int]
     begin: int
     values: Any = None
@@ -82,6 +84,11 @@ class _Entries:
         """Return the indexes of the entries with this attribute name, in row order."""
         code = self.names.get(name)
         return np.flatnonzero(self.codes == code) if code is not None else np.empty(0, np.int64)
+
+    @cached_property
+    def rows(self) -> Rows:
+        """The row of each entry."""
+        return np.repeat(np.arange(len(self.begins) - 1, dtype=np.int64), np.diff(self.begins))
 
 
 def true_rows(tree: Tree, batch: pa.RecordBatch) -> Truth:
@@ -192,7 +199,7 @@ class _Batch:
         present = np.zeros(self.batch.num_rows, np.bool_)
         rows = {}
         for column, entries in all_of.items():
-            rows[column] = entries.rows[at[column]]
+            rows[column] = entries.rows[at[column]] if len(at[column]) else at[column]
             present[rows[column]] = True
         return _Attribute(
             floats=rows["numbers"],
@@ -222,8 +229,8 @@ def _entries_of(column: Any) -> _Entries:
     is_map = pa.types.is_map(column.type)
     names = (column.keys if is_map else column.values).slice(begin, end - begin).dictionary_encode()
     return _Entries(
-        rows=np.repeat(np.arange(len(column), dtype=np.int64), np.diff(begins)),
-        codes=names.indices.to_numpy(zero_copy_only=False).astype(np.int64),
+        begins=begins,
+        codes=names.indices.to_numpy(zero_copy_only=False),
         names={name: code for code, name in enumerate(names.dictionary.to_pylist())},
         begin=begin,
         values=column.items if is_map else None,

@@ -21,17 +21,18 @@ import pyarrow as pa
 from cluster.language import decode_normal
 from cluster.language.denormalise import tree_of_normal
 from cluster.messages import PastRead, ReadPast, StoredRows
-from cluster.output.decoding import read_batches
+from cluster.output.decoding import scan_batches
 from cluster.output.disk import Disk
 from cluster.output.errors import OutputError
 from cluster.output.evaluate import COLUMNS, halves, true_rows
 from cluster.output.manifest import Segment
 from cluster.output.payloads import payloads_of
 from cluster.output.reader import Log
+from cluster.output.rows import fixed
 
 SCANS_KEPT = 8
 """The number of unfinished scans that stay open. Each holds one compressed segment and one batch per exit point."""
-SCAN_ROWS = 16_384
+SCAN_ROWS = 32_768
 """The number of rows that are decoded and filtered at once."""
 BATCH_ROWS, BATCHES = 512, 8
 """Maximum rows per batch, and maximum batches or decoding steps per read."""
@@ -134,7 +135,7 @@ class _Scan:
 
     def _of_segment(self, segment: Segment, offsets: range) -> Iterator[pa.RecordBatch]:
         try:
-            for batch in read_batches(self._log.disk, segment, [*_KEPT, *COLUMNS], None, SCAN_ROWS, offsets):
+            for batch in scan_batches(self._log.disk, segment, [*_KEPT, *COLUMNS], SCAN_ROWS, offsets):
                 yield self._matching(batch)
         except FileNotFoundError:
             self._log.refresh_slot(segment.slot)
@@ -151,7 +152,7 @@ class _Scan:
         if self._tree is not None and matches.any():
             matches &= true_rows(self._tree, batch)
         is_last_wanted, matches[-1] = bool(matches[-1]), True
-        rows = batch if matches.all() else batch.filter(pa.array(matches))
+        rows = batch if matches.all() else batch.take(fixed(np.flatnonzero(matches)))
         payloads = payloads_of(rows)
         if not is_last_wanted:
             payloads = pa.concat_arrays([payloads.slice(0, len(rows) - 1), pa.nulls(1, pa.binary())])

@@ -159,7 +159,7 @@ def quick_segments(monkeypatch: pytest.MonkeyPatch) -> None:
         return sink.getvalue().to_pybytes(), len(whole)
 
     class Opened:
-        def __init__(self, source: pa.BufferReader) -> None:
+        def __init__(self, source: pa.BufferReader, read_dictionary: None) -> None:
             self._source = source
 
         def read(self, columns: list[str] | None = None) -> pa.Table:
