@@ -99,6 +99,8 @@ class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", ta
     """The latest `time_accepted` of the rows deleted by retention, or 0."""
     lost_us: int = 0
     """The latest time at which rows were dropped on a full disk or found corrupt, or 0."""
+    inherited: int | None = None
+    """The offset below which rows were written by a release before 0.5.0. None if such a release wrote this line."""
     format: int = FORMAT
 
 
@@ -178,6 +180,7 @@ class Manifest:
     expired: int = 0
     expired_us: int = 0
     lost_us: int = 0
+    inherited: int | None = 0
     segments: dict[str, Segment] = field(default_factory=dict)
     lost: list[Lost] = field(default_factory=list)
     lines: int = 0
@@ -199,6 +202,7 @@ class Manifest:
             expired=self.expired,
             expired_us=self.expired_us,
             lost_us=self.lost_us,
+            inherited=self.next if self.inherited is None else self.inherited,
         )
 
     def apply(self, line: Line) -> None:
@@ -207,7 +211,7 @@ class Manifest:
             assert not self.lines, "a checkpoint that is not the first line"
             self.slot, self.term, self.claim, self.expired = line.slot, line.term, line.claim, line.expired
             self.segments = {one.path: one for one in line.segments}
-            self.lost, self.expired_us = list(line.lost), line.expired_us
+            self.lost, self.expired_us, self.inherited = list(line.lost), line.expired_us, line.inherited
         else:
             assert self.lines, "a change before a checkpoint"
             assert line.next >= self.next, f"the next offset goes back from {self.next} to {line.next}"

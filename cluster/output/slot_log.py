@@ -90,7 +90,9 @@ class SlotLog:
 
     def _begin(self, roll: int) -> None:
         """Replace the manifest with a new file that starts with a checkpoint. The caller holds the lock."""
-        line, chain = encode_line(self.manifest.checkpoint(), 0)
+        checkpoint = self.manifest.checkpoint()
+        self.manifest.inherited = checkpoint.inherited
+        line, chain = encode_line(checkpoint, 0)
         name = manifest_name(self.term, roll)
         write_whole(self._manifests, self._folder, name, line)
         self._name, self._roll = name, roll

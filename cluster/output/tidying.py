@@ -2,7 +2,7 @@
 
     merge    adjacent small segments of one day, once there are 16 or their total is no longer small
     split    an old segment whose decoded rows would take too much memory
-    expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes`
+    expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes` or the budget
 
 Replaced files stay for a grace period, for readers with an older manifest. A segment is small only if its file size,
 row count and decoded size all are. Rows are copied one batch at a time. Unreadable segments are skipped and reported.
@@ -52,6 +52,8 @@ class TidySettings:
     """Segments are merged until their decoded size reaches this."""
     rows: int = 1 << 20
     """Segments are merged until their row count reaches this."""
+    budget_bytes: int | None = None
+    """Like `bytes`, but it never deletes a segment with rows that a release without this limit has written."""
 
 
 class _UnreadableError(Exception):
@@ -74,6 +76,8 @@ class Tidying:
         self.expired = 0
         self.left: dict[str, str] = {}
         """The reason why each skipped segment could not be merged, by path."""
+        self.budget_notice = ""
+        """What the budget did when it was last exceeded, for the operator."""
 
     def step(self, now_s: float, *, everything: bool = False) -> bool:
         """Run one compaction or retention task, and return False if none was due.
@@ -126,7 +130,7 @@ class Tidying:
         for one in segments:
             old = settings.age_s is not None and one.time_last_us < (now_s - settings.age_s) * 1e6
             many = settings.bytes is not None and total > settings.bytes
-            if not (old or many):
+            if not (old or many or self._exceeds_budget(one, total)):
                 break
             gone.append(one)
             total -= one.bytes
@@ -138,6 +142,19 @@ class Tidying:
         self._delete_later(paths, now_s)
         self.expired += len(gone)
         return True
+
+    def _exceeds_budget(self, oldest: Segment, total: int) -> bool:
+        """Return whether the budget deletes the oldest segment of a log that has `total` bytes."""
+        budget = self._settings.budget_bytes
+        if budget is None or total <= budget:
+            return False
+        is_inherited = oldest.first < (self._log.manifest.inherited or 0)
+        self.budget_notice = f"the log has reached output.budget_bytes ({budget / 2**30:.3g} GiB); " + (
+            "it keeps growing until the rows from before the upgrade expire; output.retention_bytes would delete them"
+            if is_inherited
+            else "its oldest rows are deleted before they expire"
+        )
+        return not is_inherited
 
     def _count(self) -> bool:
         """Measure the decoded size of one large segment that has no memory statistics in the manifest."""

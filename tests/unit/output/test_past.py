@@ -7,15 +7,16 @@ import pytest
 
 from cluster.language import as_filter, encode_normal
 from cluster.messages import ReadPast
-from cluster.output import past
+from cluster.output import past, segments
 from cluster.output.disk import LocalDisk
-from cluster.output.manifest import Claim
+from cluster.output.manifest import Change, Claim, encode_line, manifest_name, slot_folder
 from cluster.output.past import PastReader
 from cluster.output.rows import Row, table_of
-from cluster.output.schema import DAY_US
+from cluster.output.schema import DAY_US, date_of
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
 from cluster.wire import columns
+from tests.written_rows import write_rows
 
 MIDNIGHT_US = 20_000 * DAY_US
 VALUES = [1.5, -0.0, 7, -(2**63), 2**64 - 1, "", "é" * 40, True, False, None]
@@ -138,3 +139,41 @@ def test_a_damaged_segment_and_dropped_rows_are_reported(tmp_path):
 def test_a_folder_that_the_exit_points_do_not_write_to_is_named(tmp_path):
     request = Output(tmp_path / "there").request()
     assert "all machines must share output.path" in PastReader(LocalDisk(tmp_path / "here")).read(request).error
+
+
+def test_the_budget_waits_until_the_rows_of_an_earlier_release_have_expired(tmp_path):
+    output = Output(tmp_path)
+    earlier = output.logs[0].manifest
+    head = msgspec.to_builtins(earlier.checkpoint()) | {"format": 2}
+    for added in ("inherited", "expired_us", "lost_us"):
+        del head[added]
+    (tmp_path / slot_folder(0) / manifest_name(earlier.term, 1)).write_bytes(encode_line(head, 0)[0])
+    later_us, settings = MIDNIGHT_US + DAY_US, TidySettings(below_bytes=0, age_s=2 * 86_400, budget_bytes=1)
+    for restart in range(2):
+        write_rows(output.disk, 0, [Row(0, 9, "a", 1, restart + 1, None, later_us, later_us, {}, [], [])])
+        log = SlotLog(output.disk, 0, Claim())
+        tidying = Tidying(log, settings)
+        tidying.step(later_us / 1e6)
+        assert not tidying.expired
+        assert "keeps growing" in tidying.budget_notice
+    tidying.step(later_us / 1e6 + 1.5 * 86_400)
+    assert not log.manifest.segments
+    assert "deleted before they expire" in tidying.budget_notice
+
+    tidying = Tidying(output.logs[1], settings)
+    tidying.step(later_us / 1e6)
+    assert not output.logs[1].manifest.segments, "this release has written all rows"
+
+
+def test_row_groups_with_different_and_very_many_names_are_read(tmp_path, monkeypatch):
+    """The names of the first row group overflow its dictionary page."""
+    monkeypatch.setattr(segments, "ROW_GROUP", 3000)
+    monkeypatch.setattr(past, "SCAN_ROWS", 700)
+    output = Output(tmp_path, epochs=())
+    written = [{f"{n:0500}" if n < 3000 else "late": 1.5, "n": n} for n in range(3500)]
+    rows = [Row(n, 1, "a", 1, n + 1, None, MIDNIGHT_US, MIDNIGHT_US, one, [], []) for n, one in enumerate(written)]
+    segment = output.logs[0].write([table_of(0, rows[:3000]), table_of(0, rows[3000:])], date_of(MIDNIGHT_US))
+    output.logs[0].commit(Change(why="seal", first=0, next=len(rows), added=[segment]))
+    reader = PastReader(output.disk)
+    found = reads(lambda: reader, output.request("n >= 2000 or exists late", size=1 << 20))
+    assert [row[4] for _, rows in found for row in rows] == written[2000:]
