@@ -98,10 +98,10 @@ class Uplink:
 
     def disconnected(self, end: End) -> None:
         """Handle the end of a connection to the source or the destination."""
-        is_planned = end.closing == ""
+        has_failed = end.is_open and end.closing != ""  # a move to another connection point is no outage
         end.disconnected()
         if end is self.destination:
-            if not is_planned:
+            if has_failed:
                 self._interest.lose()
             self._sent, self._was_connected = 0, False
             self._withdrawing.clear()

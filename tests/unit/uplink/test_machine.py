@@ -189,6 +189,16 @@ def test_the_grace_period_ends_although_the_line_breaks_again_and_again():
     assert (site.status.waiting, site.status.unwanted) == (0, 3)
 
 
+def test_a_move_to_another_connection_point_starts_no_grace_period():
+    site = Site("n < 0")
+    site.reader.write(frames.Unsubscribe(2, 0))
+    site.run(0.3)
+    site.process.machine.destination.closing = ""
+    site.publish([-1])
+    site.run(2)
+    assert (site.status.interest, site.status.waiting) == (None, 0)
+
+
 class Sleeper(Client):
     """A local source that only follows the interest."""
 
