@@ -35,10 +35,13 @@ def together(*patches):
 def unnumber(uplink):
     """Put the numbered readings back at the front of the waiting ones."""
     outbox = uplink._outbox
+    first = next((row.place for row in outbox.store.waiting(0, 1, 1)), outbox.state.last_place + 1)
+    first -= len(outbox.numbered)
+    if first < 1:  # with `backlog: beside`, they may have overtaken the first reading of all
+        return
     fault, outbox.store.fault = outbox.store.fault, None
     with outbox.transaction():
         state, numbered = outbox.state, outbox.settle(outbox.state.last_sequence)
-        first = next((row.place for row in outbox.store.waiting(0, 1, 1)), state.last_place + 1) - len(numbered)
         outbox.store.append([Waiting(place, None, one.entry) for place, one in enumerate(numbered, first)])
         state.waiting += len(numbered)
         state.waiting_bytes += sum(len(one.entry) + ROW_BYTES for one in numbered)

@@ -58,7 +58,7 @@ class Site:
         self.coarsens_time = rng.random() < 0.3
         self.restores = rng.random() < 0.2
         self.settings = OutboxSettings(
-            window=rng.choice((2, 16, 4096)), backlog="beside" if rng.random() < 0.2 else "first", grace=2
+            window=rng.choice((2, 16, 4096)), backlog="beside" if rng.random() < 0.2 else "first", grace=seed % 2 * 2
         )
         self.process = UplinkProcess(rng, self.home, self.city, self._parts)
         self.process.delay_ms = rng.choice((0, 100, 300))
