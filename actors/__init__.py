@@ -3,6 +3,7 @@
 Each package imports only those listed above it, except that `commands/` loads `web/` and `demo/` when it runs them,
 and `supervision/` likewise loads `cluster_services.py`.
 
+    logs.py        the format of every process's log, and summaries of repeated lines
     background.py  lowers the scheduling priority of long computations
     child_process.py  runs the web and sink processes, and restarts them
     pausable.py    read-side backpressure for asyncio protocols

@@ -71,6 +71,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     "Diagnose": (
         CommandEntry("check", "check", "Check a filter or rule, and try it on a file."),
         CommandEntry("why", "why", "Explain whether a subscription matches a reading."),
+        CommandEntry("trace", "trace", "Print what one client sends and receives."),
         CommandEntry("busiest", "busiest", "Show the subscriptions that match most often."),
     ),
     "Analyse the matched output": (

@@ -17,6 +17,7 @@ import msgspec
 
 from actors.commands.admin_client import open_admin
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
+from actors.logs import Info
 from actors.sinks.supervisor import reloaded_sinks
 from actors.startup.obstacles import check_start
 from actors.startup.progress import StepProgress
@@ -77,7 +78,7 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
         if run is not None:
             if fresh:
                 raise KittiwakeError(f"cluster {config.name!r} is running: `kittiwake stop` must precede --fresh")
-            say(f"attached to the running cluster {config.name!r}")
+            say(Info(f"attached to the running cluster {config.name!r}"))
             for line in _changes(run, config, policy, await _reloaded_settings(config, run)):
                 say(line)
         progress.step("waiting until the cluster serves")

@@ -19,6 +19,7 @@ import msgspec
 
 from actors.commands.admin_client import admin_of, run_file_of
 from actors.edge.settings import load_edge_settings
+from actors.logs import Info
 from actors.sinks.supervisor import reloaded_sinks, request_reload, wait_for_start
 from actors.startup.run_files import ConfigFile, RunFile, read_run_file, write_run_file
 from actors.storage.users_file import stamp_of
@@ -63,7 +64,11 @@ class Outcome(NamedTuple):
         restart = [f"NOT APPLIED, needs a restart: {listed(self.needs_restart)}"] if self.needs_restart else []
         if any(key.startswith("layers.") for key in self.needs_restart):
             restart.append("`kittiwake scale` changes the size of a layer without a restart")
-        return [f"reloaded {path}: {applied if self.applied or restart else 'no changes'}", *restart, *self.problems]
+        return [
+            Info(f"reloaded {path}: {applied if self.applied or restart else 'no changes'}"),
+            *restart,
+            *self.problems,
+        ]
 
 
 def listed(keys: list[str], most: int = 50) -> str:

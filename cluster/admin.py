@@ -200,6 +200,19 @@ class Admin:
         """
         return await self._request("usage", {})
 
+    async def trace(self, trace: str, client_id: str) -> Document:
+        """Start or renew the trace of a client, and return what it has sent and received since the last call.
+
+        Args:
+            trace: An id of the caller's choice, the same in each call. The trace ends 5 s after the last call.
+            client_id: The client's id, with or without the prefix `USER/`.
+
+        Returns:
+            A dict with the `entries` (`time_us`, `client_id`, `event`, `detail`), the number of `omitted` entries, the
+                unreachable (`missing`) connection points, and why the trace was `refused` ("" if it was not).
+        """
+        return await self._request("trace", {"trace": trace, "client_id": client_id})
+
     async def payloads(self) -> Document:
         """Report the MQTT payloads that the broker could not parse into attributes.
 

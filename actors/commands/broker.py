@@ -20,6 +20,7 @@ from actors.commands.operations import duration, grid_words, has_copies
 from actors.commands.options import config_option, plural
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lines
+from actors.logs import Info, announce, logging_to_stderr, report
 from actors.monitoring.machine_loss import loss_risks
 from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
@@ -104,6 +105,7 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
 
     path = given_config(config_path)
     config = placed(load_config(path), path, port, directory)
+    click.get_current_context().with_resource(logging_to_stderr(config.log))
     if directory is None and path is not None and (kept := kept_directory(path)) is not None:
         report(
             f"using the data in {kept}, where an earlier version stored it. A relative data_directory is now resolved "
@@ -122,7 +124,8 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
     except Interrupted:
         if detach:
             raise
-        report("no longer attached; a running cluster serves until `kittiwake stop`" if config.is_detached else "down")
+        detached = "no longer attached; a running cluster serves until `kittiwake stop`"
+        report(Info(detached if config.is_detached else "down"))
 
 
 def _site(config: Config, path: str | None) -> Site:
@@ -152,10 +155,6 @@ def placed(config: Config, path: str | None, port: int | None, directory: str | 
         if path is None and called:
             config = replace(config, name=called)
     return config
-
-
-def report(line: str) -> None:
-    click.echo(f"kittiwake: {line}", err=True)
 
 
 def in_container() -> bool:
@@ -229,7 +228,7 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         addresses = [] if page is None else address_lines(config, page.url)
         risks = [] if config.ray.address is None else loss_lines(config, await broker.status())
         for line in (*mqtt_line(broker.mqtt_addresses, config), *addresses, *access_warnings(config), *risks, hints):
-            click.echo(line, err=True)
+            announce(line)
         await _watch(config, broker)
 
 
@@ -255,13 +254,13 @@ async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, det
         *access_warnings(config),
         *loss_lines(config, status),
     ):
-        click.echo(line, err=True)
+        announce(line)
     if not detach:
         try:
             async with reloading(config, file, report):
                 await _watch(config, broker)
         except NotRunning:
-            report("down")
+            report(Info("down"))
 
 
 async def _settled_status(config: Config, broker: Broker) -> dict[str, Any]:
@@ -287,7 +286,7 @@ def _ready(config: Config, broker: Broker, begun_s: float, rest: str) -> None:
         click.echo(endpoint)
     addresses = [address for endpoint in broker.endpoints for address in parse_url(endpoint)]
     url = join_url(addresses, tls=config.client_port.tls is not None)
-    click.echo(f"ready on {url} after {time.monotonic() - begun_s:.0f} s, {rest}", err=True)
+    announce(f"ready on {url} after {time.monotonic() - begun_s:.0f} s, {rest}")
 
 
 async def _watch(config: Config, broker: Broker) -> None:
@@ -349,7 +348,7 @@ class Incidents:
             self._recovered = document.get("recovered", 0)
             self._resumed = self._recovered > 0
             if self._resumed:
-                return [f"goes on: {summarise(document)}", *self.news(document)]
+                return [Info(f"goes on: {summarise(document)}"), *self.news(document)]
         lines = [f"lost {name}" for name in lost_members(document)]
         incarnation = document.get("coordinator", {}).get("incarnation")
         if self._incarnation not in (None, incarnation):
@@ -367,7 +366,7 @@ class Incidents:
                 took = duration(sum(one["phases_ms"].values()))
                 # A recovery may start and finish between two polls.
                 lines += self.once([f"lost {name}" for name in one["replaced"]])
-                lines.append(f"recovered {', '.join(one['replaced'])} in {took}")
+                lines.append(Info(f"recovered {', '.join(one['replaced'])} in {took}"))
                 self._reported.clear()
             self._recovered = recovered
         return lines

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import logging
 import sys
 import time
 from pathlib import Path
@@ -19,6 +18,7 @@ from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
+from actors.logs import Info, announce, logging_to_stderr, report
 from cluster.config import Config, load_config
 from cluster.uplink.settings import BrokerSettings
 
@@ -96,7 +96,7 @@ def run_edge(
 
     When clients can connect, the broker's URL is printed to stdout.
     """
-    from actors.commands.broker import placed, report, started_file
+    from actors.commands.broker import placed, started_file
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
     from actors.reloading import ignoring_hangups
@@ -105,22 +105,22 @@ def run_edge(
         raise click.UsageError("FILE and --config both name the configuration: give only one")
     path = given_config(file or config_path)
     config = placed(Config() if path is None else load_config(path), path, port, directory)
+    click.get_current_context().with_resource(logging_to_stderr(config.log))
     settings = load_edge_settings(path)
     if given := {key: value for key, value in upstream.items() if value is not None}:
         if settings.upstream is None and "url" not in given:
             raise click.UsageError("--user, --password-file and --ca need --upstream")
         settings = replace(settings, upstream=replace(settings.upstream or BrokerSettings(""), **given))
     site = Site(config, settings if prefix is None else replace(settings, prefix=prefix), path)
-    logging.basicConfig(level=logging.WARNING, format="kittiwake: %(message)s")
     try:
         with ignoring_hangups():
             run(lambda _: _serve(site, fresh, started_file(site, path)), fast=True)
     except Interrupted:
-        report("down")
+        report(Info("down"))
 
 
 async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
-    from actors.commands.broker import access_warnings, report, short_path
+    from actors.commands.broker import access_warnings, short_path
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
     from actors.reloading import reloading
@@ -139,7 +139,7 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
             click.echo(endpoint)
         ready = f"ready on {broker.url}, data in {short_path(config.directory)}; Ctrl-C ends it"
         for line in (ready, *mqtt_line(broker.mqtt_addresses, config), *access_warnings(config)):
-            click.echo(line, err=True)
+            announce(line)
         await broker.serve_forever()
 
 

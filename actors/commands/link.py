@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -20,8 +19,10 @@ from actors.commands.options import json_option
 from actors.commands.running import run
 from actors.edge.control import SOCKET_FILE, NoUplink, UplinkReport, uplink_report
 from actors.links.running import LinkSettings, links_directory, running_link
+from actors.logs import Info, logging_to_stderr, report
 from actors.monitoring.exporter import Exporter
 from cluster.config import Config, load_config
+from cluster.config.logs import LogSettings
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import FilterError
 from cluster.language import Filter, parse
@@ -118,6 +119,9 @@ def link() -> None:
     help="How long the source keeps collecting for a link that is not running.",
 )
 @click.option("--metrics-port", type=click.IntRange(0, 65535), help="Serve Prometheus metrics on this loopback port.")
+@click.option(
+    "--log-format", type=click.Choice(["text", "json"]), default="text", show_default=True, help="For stderr."
+)
 def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None, **given: Any) -> None:
     """Run a link until SIGINT (Ctrl-C) or SIGTERM. Started again with the same addresses, it resumes without loss.
 
@@ -147,26 +151,24 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
     settings = LinkSettings(
         source, destination, options, outbox, payload_reader(config), given["name"], directory, rules
     )
-    logging.basicConfig(level=logging.WARNING, format="kittiwake: %(message)s")
+    click.get_current_context().with_resource(logging_to_stderr(LogSettings(format=given["log_format"])))
     with contextlib.suppress(Interrupted):
         run(lambda _: _serve(settings, metrics_port), fast=True)
 
 
-def _report(line: str) -> None:
-    click.echo(f"kittiwake: {line}", err=True)
-
-
 async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
     async with contextlib.AsyncExitStack() as stack:
-        running = await stack.enter_async_context(running_link(settings, _report))
+        running = await stack.enter_async_context(running_link(settings, report))
         if metrics_port is not None:
             metrics = Config().metrics
             exporter = Exporter(metrics, running.series, host=metrics.host, port=metrics_port)
             stack.callback(exporter.close)
-            _report(f"metrics at http://{exporter.address}/metrics")
+            report(Info(f"metrics at http://{exporter.address}/metrics"))
         await running.subscribed()
         status = running.status()
-        _report(f"forwarding from {status.name} to {status.destination}, data in {running.directory}; Ctrl-C ends it")
+        report(
+            Info(f"forwarding from {status.name} to {status.destination}, data in {running.directory}; Ctrl-C ends it")
+        )
         await asyncio.Future()
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-
 import click
 from msgspec.structs import replace
 
@@ -11,6 +9,7 @@ from actors.commands.choosing import chosen_config
 from actors.commands.failures import Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
+from actors.logs import Info, logging_to_stderr, report
 
 
 @click.command(short_help="Serve the FIWARE NGSI-v2 API.")
@@ -50,9 +49,9 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
             click.echo(server.url)
             await server.maintain()
 
-    logging.basicConfig(format="kittiwake ngsi: %(message)s")
+    click.get_current_context().with_resource(logging_to_stderr(config.log))
     allow_open_files()
     try:
         run(lambda _: serve(), fast=True)
     except Interrupted:
-        click.echo("kittiwake: down", err=True)
+        report(Info("down"))

@@ -151,7 +151,7 @@ class Exporter:
                     pages = "/metrics" if self._targets is None else "/metrics and /targets"
                     return _respond(start_response, "404 Not Found", f"there is {pages}\n".encode())
         except (concurrent.futures.TimeoutError, RuntimeError) as error:
-            log.info("metrics: no answer: %s", error)
+            log.debug("metrics: no answer: %s", error)
             return _respond(start_response, "503 Service Unavailable", b"the event loop is not responding\n")
         finally:
             self._places.release()

@@ -83,7 +83,7 @@ class CoordinatorFollower:
         except ClusterEnded as error:
             self._end(error)
         except StoreError as error:
-            log.info("the coordinator's address is unknown: %s", error)
+            log.debug("the coordinator's address is unknown: %s", error)
         else:
             if found is not None:
                 self._shell.lanes.follow_coordinator(found.term, found.host, found.port)

@@ -374,7 +374,7 @@ class Lanes:
             return
         link.protocol = None
         link.lane.disconnect()
-        log.info("%s: lane to %s is down: %s", self._own.peer, link.peer, reason)
+        log.debug("%s: lane to %s is down: %s", self._own.peer, link.peer, reason)
         if link.identity.layer == OPERATOR:
             self.links.pop(link.peer, None)
             return
@@ -389,7 +389,7 @@ class Lanes:
         """
         for link in self.links.values():
             if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):
-                log.info("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)
+                log.debug("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)
                 link.dialling = self._run(self._dial_later(link))
 
     async def _dial_later(self, link: PeerLink) -> None:

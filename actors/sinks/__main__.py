@@ -22,6 +22,7 @@ async def _serve() -> None:
     import msgspec
 
     from actors.commands.admin_client import open_admin
+    from actors.logs import start_logging
     from actors.sinks.sink import SinkRunner
     from cluster.admin import Admin
     from cluster.config import Config
@@ -31,6 +32,7 @@ async def _serve() -> None:
     if not (line := await stdin.readline()):
         return
     config, revision = msgspec.json.decode(line, type=tuple[Config, str])
+    start_logging(config.log, "sinks")
     runners = {name: SinkRunner(config, name, settings) for name, settings in config.sinks.items()}
 
     async def report() -> None:
@@ -51,7 +53,6 @@ async def _serve() -> None:
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent also gets Ctrl-C, and then closes stdin
-    logging.basicConfig(format="kittiwake: %(message)s")
     logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of each rollback on a lost connection
     gc.set_threshold(20_000)  # a batch allocates thousands of objects that are freed without the collector
     import uvloop

@@ -5,6 +5,8 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
+from actors.logs import Info
+
 PATIENCE_S = 2.0
 """A step is reported once it has taken this long."""
 
@@ -29,7 +31,7 @@ class StepProgress:
         self.what = what
         if self._say is not None:
             # Use a timer thread, because some steps block the event loop.
-            self._timer = threading.Timer(PATIENCE_S, self._say, [what])
+            self._timer = threading.Timer(PATIENCE_S, self._say, [Info(what)])
             self._timer.daemon = True
             self._timer.start()
 

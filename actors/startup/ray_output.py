@@ -1,45 +1,50 @@
-"""Filters the output that Ray forwards to the launcher's process.
+"""Writes the output that Ray forwards from the cluster's processes to the launcher's log.
 
-Log lines from the cluster's processes go to stderr. Ray's notice for each dead process is dropped, because the cluster
-reports failures itself. Ray has no option for this, so one private function is wrapped. If that function is missing,
-the output is left unfiltered.
+Ray would add a coloured prefix to each line, and a notice for each dead process, which the cluster reports itself. Ray
+has no option for this, so one private function is replaced. If that function is missing, the output is left as it is.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from collections.abc import Iterator
 from typing import Any
 
+from actors.logs import forward
 from actors.supervision.supervisor import deaths
 
 log = logging.getLogger("kittiwake")
 
+_DEATH = re.compile(rf' {deaths.name}: |"logger": "{deaths.name}"')
+
 
 @contextlib.contextmanager
 def ray_output(*, show_deaths: bool) -> Iterator[None]:
-    """Filter Ray's output within the block. Log lines about dead processes appear only with `show_deaths`."""
+    """Log Ray's output within the block. Log lines about dead processes appear only with `show_deaths`."""
     from ray._private import worker
 
     original: Any = getattr(worker, "print_to_stdstream", None)
-    if original is None:  # this Ray version lacks the function; leave the output unfiltered
+    if original is None:
         yield
         return
 
-    def show(data: dict[str, Any], *arguments: Any, **options: Any) -> None:
-        lines = data.get("lines", [])
-        if data.get("pid") == "raylet":
-            log.debug("Ray: %s", lines)
+    def show(data: dict[str, Any], *_: Any, **__: Any) -> None:
+        lines, pid = data.get("lines", []), data.get("pid")
+        if pid in ("raylet", "autoscaler"):
+            log.debug("Ray's %s: %s", pid, lines)
             return
-        if not show_deaths:
-            lines = [line for line in lines if f" {deaths.name}: " not in line]
-        if lines:
-            original({**data, "lines": lines, "is_err": True}, *arguments, **options)
+        for line in lines:
+            if show_deaths or not _DEATH.search(line):
+                forward(line, f"process {pid} on {data.get('ip')}")
 
     module: Any = worker
-    module.print_to_stdstream = show
+    ray_log = logging.getLogger("ray")
+    former = ray_log.handlers, ray_log.propagate
+    module.print_to_stdstream, ray_log.handlers, ray_log.propagate = show, [], True
     try:
         yield
     finally:
         module.print_to_stdstream = original
+        ray_log.handlers, ray_log.propagate = former

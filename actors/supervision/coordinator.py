@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import ray
 
+from actors.logs import start_logging
 from actors.storage.lease import Candidate
 from actors.supervision.lock_succession import LockSuccession
 from actors.supervision.processes import actor_options, leave, node_address, node_id, nodes_alive, prepare_process
@@ -79,6 +80,7 @@ class CoordinatorActor:
     def __init__(self, config: bytes, secret: bytes, host: str | None, own: bool, policy: bytes | None = None) -> None:
         self._arguments = config, secret, host, own, policy
         self._settings = config_from(msgspec.json.decode(config))
+        start_logging(self._settings.log, "coordinator")
         name = ray.get_runtime_context().get_actor_name() or NAMES[0]
         self._process = Candidate(name, node_id(), host or node_address(), os.getpid())
         self._succession = _succession_for(self._settings, secret, self._process)

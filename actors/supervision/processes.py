@@ -15,6 +15,7 @@ from typing import Any
 
 import ray
 
+from actors.logs import stop_logging
 from cluster.config import Config
 from cluster.config.machines import processes_fitting
 from cluster.messages import Node
@@ -61,8 +62,7 @@ def actor_options(
 
 
 def prepare_process() -> None:
-    """Configure logging, restore normal priority, and tune the allocator and garbage collector for low latency."""
-    logging.basicConfig(level=logging.WARNING, stream=sys.stderr, format="%(levelname)s %(name)s: %(message)s")
+    """Restore normal priority, and tune the allocator and garbage collector for low latency."""
     _take_normal_priority()
     _keep_heap()
     # The data path creates no reference cycles, so garbage collection only adds latency.
@@ -103,6 +103,7 @@ def _take_normal_priority() -> None:
 def leave(error: BaseException) -> None:
     """Exit the process immediately after a fatal error, which the caller has already logged."""
     del error
+    stop_logging()
     sys.stderr.flush()
     os._exit(FAILED_EXIT)
 

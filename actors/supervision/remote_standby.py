@@ -101,7 +101,7 @@ class RemoteStandby:
             try:
                 await self.step()
             except Exception as error:
-                log.info("the standby coordinator cannot be created or removed yet: %s", error)
+                log.debug("the standby coordinator cannot be created or removed yet: %s", error)
 
     async def step(self) -> None:
         """Create a standby if one is missing, or else kill the surplus coordinator actors."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from actors.logs import start_logging
 from actors.supervision.processes import leave, node_address, prepare_process
 from cluster.config import config_from
 from cluster.messages import EXIT_POINT, MATCHER, Peer
@@ -69,6 +70,7 @@ class RoleActor:
         assert self._layer is None, f"it is a slice already, of layer {self._layer}"
         self._layer = layer
         settings = config_from(msgspec.json.decode(config))
+        start_logging(settings.log, str(Peer(layer, slot)))
         await self._load()  # load compiled code before joining, so that no peer waits for it
         prepare_process()
         from actors.runtime.start import start_role

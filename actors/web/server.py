@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import socket
 from collections.abc import AsyncIterator
 
 from aiohttp import web
 
 from actors.listener.open_files import allow_open_files
+from actors.logs import start_logging
 from actors.web import guard, visitors
 from actors.web.api import routes as api
 from actors.web.console import routes as console
@@ -42,7 +42,7 @@ async def serving(site: Site, listener: socket.socket) -> AsyncIterator[web.Appl
 
 async def serve_for_ever(site: Site, listener: socket.socket) -> None:
     """Configure logging and the open-file limit for the web process, and serve until cancelled."""
-    logging.basicConfig(format="kittiwake web: %(message)s")
+    start_logging(site.config.log, "web")
     allow_open_files()  # the usual limit of 1,024 is below web.viewers
     async with serving(site, listener) as app:
         await app[visitors.LIVE_MAP]

@@ -23,6 +23,7 @@ from cluster.config.listeners import (
     MqttSettings,
     TlsFiles,
 )
+from cluster.config.logs import LogSettings
 from cluster.config.machines import LaneSettings, RaySettings, StoreSettings
 from cluster.config.ngsi import NgsiSettings
 from cluster.config.sinks import Sink
@@ -428,6 +429,7 @@ class Config(Settings, frozen=True):
     store: StoreSettings = StoreSettings()
     sinks: dict[str, Sink] = {}
     ngsi: NgsiSettings = NgsiSettings()
+    log: LogSettings = LogSettings()
 
     @property
     def mqtt_listeners(self) -> dict[str, MqttListener]:

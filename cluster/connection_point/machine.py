@@ -235,6 +235,8 @@ class ConnectionPoint:
         parts.takeovers.step()
         self._conditions.step()
         self._turns.next_round()
+        if parts.connections.events.queued and self._may_publish_events():
+            parts.connections.events.flush(self._membership.slot, parts.detached_publishers.report_clients)
         parts.forwarder.end_round()
         parts.session_receiver.step()
         parts.initial_delivery.find()
@@ -250,6 +252,11 @@ class ConnectionPoint:
         self._client_names.flush(self._out)
         if parts.validity.busy:
             self._out.append(Again())
+
+    def _may_publish_events(self) -> bool:
+        view = self._membership.view
+        is_member = view is not None and self._membership.slot in view.connection_points
+        return is_member and not self._membership.recovering and not self.parts.login.stops
 
     def _retire(self, epoch: int) -> None:
         """Finish a change of the cluster view. If it removes this connection point, flush all pending messages."""

@@ -74,6 +74,7 @@ from cluster.messages import (
 )
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
+from cluster.messages.operators import TraceClient
 from cluster.messages.relay import SharedRuleSkipped
 from cluster.view import view_of
 from cluster.wire.frames import Bye
@@ -212,6 +213,9 @@ class PeerMessages:
                 )
             case ListUnreadPayloads(question):
                 self._out.append(Send(peer, Explained(question, msgspec.json.encode(parts.payloads.losses.report()))))
+            case TraceClient(question):
+                entries = msgspec.json.encode(parts.connections.traces.poll(message))
+                self._out.append(Send(peer, Explained(question, entries)))
             case ChangeSessions():
                 change_sessions(message, self._table, parts.resident_sessions, parts.durable_sessions, self._out)
             case ListUsage():

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from cluster.connection_point.clients.endpoint import ClientEndpoint
+from cluster.connection_point.clients.trace_buffer import Trace
 from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Outbox, Position
@@ -100,6 +101,10 @@ class Connection:
 
     The Pong proves that the client has read that acknowledgement.
     """
+    traces: tuple[Trace, ...] = ()
+    """The running traces of this client."""
+    abort_reason: str = ""
+    """Why the broker ends this MQTT connection without a Bye frame, as after a missed keep-alive."""
     decompressor: Decompressor | None = None
     """The state of the client's compressed frames, from the first one on."""
 

@@ -1,4 +1,4 @@
-"""Forwards the operator queries `why`, `clients`, `usage` and `payloads` to connection points, and merges replies.
+"""Forwards operator queries such as `why`, `clients` and `trace` to connection points, and merges replies.
 
 `why` goes to the subscriber's and the publisher's connection points; the other queries go to all. If a connection point
 fails or does not reply within ANSWER_MS, the operator receives an error that names it.
@@ -31,6 +31,7 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.messages.operators import TraceClient
 from cluster.users.usage import Usage
 from cluster.wire.dead_letters import Letter
 
@@ -58,6 +59,13 @@ class ClientsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Annotated[str, msgspec.Meta(max_length=1_000)] = ""
     order: Literal["waiting", "dropped", "rate", "name"] = "waiting"
     top: Annotated[int, msgspec.Meta(ge=1, le=CLIENTS_MAX)] = CLIENTS_MAX
+
+
+class TraceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The arguments of `trace`; see `Admin.trace`."""
+
+    trace: Annotated[str, msgspec.Meta(max_length=64)]
+    client_id: Annotated[str, msgspec.Meta(min_length=1, max_length=1_000)]
 
 
 @dataclass(slots=True)
@@ -142,6 +150,14 @@ class Queries:
         """Start a `payloads` query. `points` maps each connection point to the reason it is unreachable, or None."""
         return self._ask_all(operator, ListUnreadPayloads(self._asked + 1), _joined_payloads, points, now_ms)
 
+    def ask_for_trace(
+        self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
+    ) -> list[Instruction]:
+        """Start a `trace` query. Raises msgspec.DecodeError."""
+        request = msgspec.json.decode(arguments, type=TraceRequest)
+        query = TraceClient(self._asked + 1, request.trace, request.client_id)
+        return self._ask_all(operator, query, _joined_traces, points, now_ms)
+
     def change_sessions(
         self, operator: Peer, command: str, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
@@ -153,7 +169,7 @@ class Queries:
     def _ask_all(
         self,
         operator: Peer,
-        query: ChangeSessions | ListClients | ListUnreadPayloads | ListUsage,
+        query: ChangeSessions | ListClients | ListUnreadPayloads | ListUsage | TraceClient,
         joined: Callable[[list[str], list[Document]], Document],
         points: Mapping[Peer, str | None],
         now_ms: int,
@@ -202,6 +218,17 @@ class Queries:
 
 def _joined_facts(answers: list[Document]) -> Document:
     return {name: facts for answer in answers for name, facts in answer.items()}
+
+
+def _joined_traces(missing: list[str], answers: list[Document]) -> Document:
+    entries = sorted((one for answer in answers for one in answer["entries"]), key=lambda one: one["time_us"])
+    refused = max((answer["refused"] for answer in answers), default="")
+    return {
+        "entries": entries,
+        "omitted": sum(one["omitted"] for one in answers),
+        "refused": refused,
+        "missing": missing,
+    }
 
 
 def _joined_outcomes(missing: list[str], answers: list[Document]) -> Document:

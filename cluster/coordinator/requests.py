@@ -25,7 +25,7 @@ from cluster.metrics.busiest import document as busiest_document
 from cluster.metrics.busiest import ranked
 
 BUSIEST_MAX = 50
-FORWARDED = ("why", "clients", "usage", "payloads", "resend", "end_sink_sessions")
+FORWARDED = ("why", "clients", "usage", "payloads", "trace", "resend", "end_sink_sessions")
 """The commands that the connection points answer."""
 
 Autoscaler = Callable[[dict[str, Any]], dict[str, Any]]
@@ -109,6 +109,8 @@ class OperatorRequests:
                 asked = self._queries.ask_for_payloads(operator, points, shared.now_ms)
             elif request.command in ("resend", "end_sink_sessions"):
                 asked = self._queries.change_sessions(operator, request.command, arguments, points, shared.now_ms)
+            elif request.command == "trace":
+                asked = self._queries.ask_for_trace(operator, arguments, points, shared.now_ms)
             elif request.command == "clients":
                 asked = self._queries.ask_for_clients(operator, arguments, points, shared.now_ms)
             else:

@@ -76,6 +76,16 @@ class ChangeSessions(Message, frozen=True, array_like=True, tag=200, gc=False):
     """The request's JSON arguments, which the coordinator has validated."""
 
 
+class TraceClient(Message, frozen=True, array_like=True, tag=230, gc=False):
+    """Coordinator to connection point: start or renew the trace of a client, and report its new entries."""
+
+    question: int
+    """The query id, echoed in the reply."""
+    trace: str
+    """The id that the operator's command has chosen for the trace."""
+    client_id: str
+
+
 class Explained(Message, frozen=True, array_like=True, tag=91, gc=False):
     """Connection point to coordinator: the JSON reply to an operator's query, such as `why` or `clients`."""
 
@@ -93,5 +103,6 @@ OperatorMessage = (
     | ListUnreadPayloads
     | ListUsage
     | ChangeSessions
+    | TraceClient
     | Explained
 )

@@ -24,6 +24,9 @@ ENCODING_BYTES = 8192
 The overhead is the names of the attributes that carry the payload and its properties.
 """
 
+CLOSED = "connection closed"
+"""The outcome in the log when the broker ends a connection."""
+
 
 class MqttSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The limits and options for MQTT clients. Most come from the configuration's `client_limits`."""
@@ -110,7 +113,7 @@ class MqttLink:
     def end(self, reason: Reason, text: str) -> None:
         """End the connection and log why. An MQTT 5 client is sent a DISCONNECT with the reason."""
         if not self.is_over:
-            self.log("connection closed", text)
+            self.log(CLOSED, text)
             self.disconnect(reason, text)
 
     def disconnect(self, reason: Reason, text: str = "") -> None:

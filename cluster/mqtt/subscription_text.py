@@ -31,6 +31,7 @@ from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
 from cluster.mqtt.reasons import ViolationError, malformed
 from cluster.mqtt.topics import (
+    CLIENT_TOPICS,
     SYSTEM_TOPICS,
     WANTED_TOPICS,
     check_topic_filter,
@@ -39,6 +40,7 @@ from cluster.mqtt.topics import (
     is_topic,
 )
 from cluster.past import Past, split_past
+from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE, SCOPE_ATTRIBUTE
 
 WHERE = "where"
 """The default keyword that starts a topic filter with a content filter, as in `where/FILTER/TOPICS`."""
@@ -150,6 +152,9 @@ def read_subscription(
     if asked.startswith(WANTED_TOPICS) and (group or conditions or not is_topic(asked.removeprefix(WANTED_TOPICS))):
         raise FilterError(f"{WANTED_TOPICS} must be followed by one topic, without wildcards, a filter or a group")
     joined = tree.all_of([filter_of_topics(asked), *(condition for condition, _, _ in conditions)])
+    if asked.startswith(CLIENT_TOPICS):  # a condition's results reach only the filters that name it
+        named = tree.comparison(NAME_ATTRIBUTE, "==", CLIENT_EVENTS)
+        joined = tree.all_of([joined, named, tree.kind_test(SCOPE_ATTRIBUTE, "string")])
     return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning, *pasts)
 
 

@@ -36,6 +36,9 @@ _BRIDGE_STATE = re.compile(r"\$SYS/broker/connection/[^/]*/state")
 WANTED_TOPICS = "$kittiwake/wanted/"
 """Prefix of the flags that show whether a topic has subscribers (`wanted.py`)."""
 
+CLIENT_TOPICS = "$kittiwake/clients/"
+"""Prefix of the events that report connects and disconnects."""
+
 OWN_TOPIC = "kittiwake/"
 """A publication without a topic is delivered under this prefix, followed by its publisher's client id."""
 

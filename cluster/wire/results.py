@@ -14,6 +14,8 @@ from cluster.wire.frames import Facts
 
 PUBLISHER_PREFIX: Final = "condition/"
 SHARED_PREFIX: Final = "shared:"
+CLIENT_EVENTS: Final = "$clients"
+"""The built-in condition whose results are the connects and disconnects of clients."""
 HIDDEN: Final = "\0"
 NAME_ATTRIBUTE: Final = "condition"
 SHARED_ATTRIBUTE: Final = HIDDEN + NAME_ATTRIBUTE

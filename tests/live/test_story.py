@@ -198,7 +198,10 @@ def test_a_role_that_is_killed_is_brought_back_and_told_of(small: Up) -> None:
     assert small.stdout.splitlines() == small.endpoints
     said = small.stderr.partition("\noutput:\n  path: output\n")[2].splitlines()  # the lines after startup
     said = [line for line in said if ": client '" not in line]  # an earlier test's client was disconnected
-    assert [line.partition(" 0")[0] for line in said] == ["kittiwake: lost matcher", "kittiwake: recovered matcher"]
+    assert [line.partition("Z ")[2].partition(" 0")[0] for line in said] == [
+        "WARNING kittiwake: lost matcher",
+        "INFO kittiwake: recovered matcher",
+    ]
 
 
 def coordinator(up: Up) -> dict[str, Any]:

@@ -13,5 +13,8 @@ sessions           creates sessions and sends Welcome
 takeovers          orders an MQTT client's new connection after its old one
 admission          throttles accepting after failed connections
 refusal_log        a rate-limited log of refused clients
+client_events      publishes connects and disconnects
+traces             records what one client sends and receives
+trace_buffer       the entries of one trace
 sweep              spreads periodic work over the ticks of a second
 """

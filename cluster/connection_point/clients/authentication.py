@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from cluster.connection_point.clients.connections import TOKEN_FRAME_BYTES, Connections
+from cluster.connection_point.clients.traces import trace_event
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import LOGINS_FOR, Counters
@@ -192,6 +193,7 @@ class Authentication:
         attempt.bye = Bye(refused.code, refused.reason)
         self._counters[LOGINS_FOR["wrong" if refused.code == "login" else refused.code]] += 1
         user = f"user {attempt.hello.user[:64]!r}" if attempt.hello.user else "a client"
+        trace_event(connection, "refused", f"login: {refused.logged_reason}")
         self._connections.refusal_log.write(f"login refused: {user}", connection.address, refused.logged_reason)
 
     def tick(self) -> None:

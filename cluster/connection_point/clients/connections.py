@@ -14,9 +14,11 @@ from collections.abc import Callable
 from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
+from cluster.connection_point.clients.client_events import ClientEvents
 from cluster.connection_point.clients.endpoint import ClientEndpoint, SocketEndpoint
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
+from cluster.connection_point.clients.traces import Traces, describe, trace_event
 from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
@@ -32,6 +34,7 @@ TOKEN_FRAME_BYTES = 8192
 """When token logins are enabled, the size limit for the login frame (Hello) is at least this many bytes."""
 ROUTINE = frozenset({"redirect", "moved", "shutdown"})
 """The codes of Bye frames that are not logged, because they are part of normal operation."""
+LOST = "lost", "the connection has ended without a goodbye"
 
 
 class Connections:
@@ -73,6 +76,8 @@ class Connections:
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self.ping_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
+        self.events = ClientEvents(config, clock, out)
+        self.traces = Traces(clock, table.connections)
         self._mqtt_login_ms = mqtt_limits(config).login_ms
         self.frame_bytes = self._limits.frame_bytes
         self.sockets: dict[int, SocketEndpoint] = {}
@@ -171,7 +176,7 @@ class Connections:
             self._admission.fail(self._clock.now_ms, self._out)
         self._counters["refused"] += bye.code != "redirect" or bool(bye.address)  # otherwise the client is forwarded
         self._counters["slow_disconnected"] += bye.code == "slow"
-        self.remove(connection)
+        self.remove(connection, bye.code, bye.reason)
         connection.endpoint.send(bye)
         connection.endpoint.close()
 
@@ -183,11 +188,15 @@ class Connections:
         """Remove a connection that the client has closed. Closing before the login counts as a failure."""
         if connection.number in self._waiting:
             self._admission.fail(self._clock.now_ms, self._out)
-        self.remove(connection)
+        self.remove(connection, *LOST)
 
-    def remove(self, connection: Connection) -> None:
-        """Remove a closed connection and clean up its session."""
-        self._table.connections.pop(connection.number, None)
+    def remove(self, connection: Connection, code: str = "closed", reason: str = "the client has disconnected") -> None:
+        """Remove a closed connection and clean up its session. `code` and `reason` are for events and traces."""
+        if self._table.connections.pop(connection.number, None) is not None:
+            if connection.abort_reason:
+                code, reason = "aborted", connection.abort_reason
+            self.events.record("disconnected", connection, code=code, reason=reason)
+            trace_event(connection, "disconnected", f"{code}: {reason}")
         self._waiting.pop(connection.number, None)
         self._counters["connections"] = len(self._table.connections)
         self._gone(connection)
@@ -195,6 +204,13 @@ class Connections:
     def logged_in(self, connection: Connection) -> None:
         """Stop counting an authenticated connection towards `client_limits.waiting_clients`."""
         self._waiting.pop(connection.number, None)
+
+    def session_opened(self, connection: Connection) -> None:
+        """Report a completed login to the subscribers of client events and to the client's traces."""
+        self.logged_in(connection)
+        self.events.record("connected", connection)
+        self.traces.attach(connection)
+        trace_event(connection, "connected", describe(connection))
 
     # Time ---------------------------------------------------------------------------------------------------------
 
@@ -237,6 +253,7 @@ class Connections:
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
         limits = self._limits
         self.refusal_log.tick()
+        self.traces.tick()
         for connection in self._sweep.batch(now_ms - former_ms):
             ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else heartbeat_ms
             pings = now_ms // ping_ms != connection.checked_ms // ping_ms

@@ -11,6 +11,7 @@ from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.referrals import Referrals
 from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.clients.takeovers import Takeovers
+from cluster.connection_point.clients.traces import describe, trace_event
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -99,6 +100,9 @@ class Login:
         """Validate a client's first frame, then authenticate the client and log it in. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         connection.client_id = hello.client_id
+        self._connections.traces.attach(connection, hello.user)
+        if connection.traces:
+            trace_event(connection, "login", f"{describe(connection)}, user {hello.user!r}")
         if len((hello.client_id + hello.user + hello.password).encode()) > (limit := self._connections.login_bytes):
             raise Refusal("too_large", f"client id, user name and password together exceed {limit} bytes")
         if hello.version != frames.VERSION:
@@ -192,7 +196,7 @@ class Login:
         session.guest = connection.guest
         connection.session = session
         self._receive_permissions.hold(session, connection.permission)
-        self._connections.logged_in(connection)
+        self._connections.session_opened(connection)
         self._counters["logins_accepted"] += 1
         if connection.permission.user:
             connection.counted = connection.permission.user

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.connections import LOST, Connections
+from cluster.connection_point.clients.traces import trace_frame
 from cluster.connection_point.records import TURN_US, Connection, Refusal
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
@@ -86,6 +87,9 @@ class Turns:
         """
         connection.heard_ms = self._clock.now_ms
         connection.now_us = self._clock.time_us
+        if connection.traces:
+            for frame in frames:
+                trace_frame(connection, frame)
         if connection.backlog:
             connection.backlog = [*connection.backlog, *frames]
         else:
@@ -131,7 +135,7 @@ class Turns:
         if connection.paused:  # every connection that had a backlog is paused
             self._behind.pop(number, None)
             if connection.ended:
-                self._connections.remove(connection)
+                self._connections.remove(connection, *LOST)
             elif connection.full_ms is None:
                 self._connections.resume(connection)
 

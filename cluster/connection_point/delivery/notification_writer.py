@@ -78,6 +78,7 @@ class NotificationWriter:
         connection = self._table.connections[number]
         if (
             not connection.is_mqtt
+            or connection.traces
             or connection.full_ms is not None
             or session.subscriptions.serving
             or session.arrived

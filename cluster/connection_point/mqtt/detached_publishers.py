@@ -21,6 +21,7 @@ from cluster.view.routing import access_point_of
 from cluster.wire import columns
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
+from cluster.wire.results import CLIENT_EVENTS, PUBLISHER_PREFIX
 from cluster.wire.retention import WITHDRAWALS, withdrawal_notice
 
 
@@ -35,7 +36,8 @@ class DetachedPublishers:
         self._table = table
         self._sessions = sessions
         self._intake = intake
-        self._waiting: deque[tuple[Session, DetachedPublication, Callable[[], None] | None]] = deque()
+        self._waiting: deque[tuple[Session, Publish, str, Callable[[], None] | None]] = deque()
+        """The unsent frames, each with the key of the retained publication that it deletes, or ""."""
         self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
         self._pending: Counter[str] = Counter()
         """The number of unacknowledged publications, by client id."""
@@ -53,24 +55,35 @@ class DetachedPublishers:
         done: Callable[[], None] | None = None,
     ) -> None:
         """Publish on behalf of a client, and call `done` when the publication is acknowledged."""
-        self._publish(client.client_id, client.key, permission, publication, done)
+        valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
+        frame = _frame(publication.sequence, [payload], valid_ms, [key] if valid_ms else [])
+        self._publish(
+            client.client_id, publication.instance, frame, done, client.key, permission, "" if valid_ms else key
+        )
+
+    def report_clients(self, instance: int, first: int, events: list[bytes], done: Callable[[], None]) -> None:
+        """Publish a batch of client events, and call `done` when it is acknowledged."""
+        self._publish(PUBLISHER_PREFIX + CLIENT_EVENTS, instance, _frame(first, events, 0, []), done)
 
     def report_withdrawal(self, key: str, client_id: str, done: Callable[[], None]) -> None:
         """Publish for uplinks that a key was withdrawn, and call `done` when that is acknowledged."""
         # Like a will, each notice has a publisher instance of its own, so that it needs no order with the others.
         self._notice_us = max(self._notice_us + 1, self._clock.time_us)
         instance = self._notice_us << 11 | self._membership.slot
-        notice = DetachedPublication(instance, 1, withdrawal_notice(key, client_id), 0, "")
-        self._publish(WITHDRAWALS, client_key(self._membership.slot, 0), EVERYTHING_ALLOWED, notice, done)
+        self._publish(WITHDRAWALS, instance, _frame(1, [withdrawal_notice(key, client_id)], 0, []), done)
 
     def _publish(
         self,
         client_id: str,
-        routing_key: int,
-        permission: Permission,
-        publication: DetachedPublication,
+        instance: int,
+        frame: Publish,
         done: Callable[[], None] | None,
+        routing_key: int | None = None,
+        permission: Permission = EVERYTHING_ALLOWED,
+        deleted_key: str = "",
     ) -> None:
+        if routing_key is None:
+            routing_key = client_key(self._membership.slot, 0)
         assert self._membership.view is not None, "a publication before a view"
         number = self._sessions.number()
         key = client_key(self._membership.slot, number)
@@ -78,15 +91,15 @@ class DetachedPublishers:
             None,
             client_id,
             key,
-            publication.instance,
+            instance,
             Peer(ACCESS_POINT, access_point_of(self._membership.view, routing_key)),
             self._sessions.outbox(1),
             permission=permission,
-            publications=ClientPublications(key, is_mqtt=True, granted_window=1),
+            publications=ClientPublications(key, is_mqtt=True, granted_window=len(frame.lengths) // 4),
         )
         self._intake.begin(number, session)
         self._pending[client_id] += 1
-        self._waiting.append((session, publication, done))
+        self._waiting.append((session, frame, deleted_key, done))
         if not self._membership.recovering:
             self._send_waiting()
 
@@ -96,12 +109,9 @@ class DetachedPublishers:
 
     def _send_waiting(self) -> None:
         while self._waiting:
-            session, publication, done = self._waiting.popleft()
-            valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
-            if key and not valid_ms:
-                self._intake.unpublish_key(session, NO_CONNECTION, 0, key)
-            lengths, keys = columns.pack(columns.UINT32, [len(payload)]), [key] if valid_ms else []
-            frame = Publish(publication.sequence, ACKNOWLEDGE_MATCHED, lengths, payload, valid_ms, 0, keys)
+            session, frame, deleted_key, done = self._waiting.popleft()
+            if deleted_key:
+                self._intake.unpublish_key(session, NO_CONNECTION, 0, deleted_key)
             self._intake.publish(session, frame, self._clock.time_us)
             self.in_flight.append((session, done))
 
@@ -110,7 +120,7 @@ class DetachedPublishers:
         view = self._membership.view
         assert view is not None, "a recovery without a view"
         in_flight = [session for session, _ in self.in_flight]
-        for session in (*in_flight, *(session for session, _, _ in self._waiting)):
+        for session in (*in_flight, *(session for session, *_ in self._waiting)):
             # Use the client's own access point, so that its later publications cannot overtake this one.
             client = self._table.by_client_id.get(session.client_id, session)
             session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
@@ -131,3 +141,8 @@ class DetachedPublishers:
                 del self._pending[session.client_id]
             if done is not None:
                 done()
+
+
+def _frame(first: int, publications: list[bytes], valid_for_ms: int, keys: list[str]) -> Publish:
+    lengths = columns.pack(columns.UINT32, map(len, publications))
+    return Publish(first, ACKNOWLEDGE_MATCHED, lengths, b"".join(publications), valid_for_ms, 0, keys)

@@ -23,6 +23,7 @@ from cluster.connection_point.clients.forwarded_clients import (
     decode_server_frames,
 )
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
+from cluster.connection_point.clients.traces import trace_event
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
@@ -37,7 +38,7 @@ from cluster.messages import (
     ToClient,
 )
 from cluster.mqtt.connection import MqttConnection, TickTime
-from cluster.mqtt.link import MqttSettings
+from cluster.mqtt.link import CLOSED, MqttSettings
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
@@ -236,7 +237,7 @@ class MqttEndpoint(SocketEndpoint):
 
     def lose_home(self, reason: str) -> None:
         if not self._link.is_over:
-            self._link.log("connection closed", reason)
+            self._link.log(CLOSED, reason)
             self._translate(Bye("unavailable", reason))
 
     # Flushing and timers ------------------------------------------------------------------------------------------
@@ -278,6 +279,9 @@ class MqttEndpoint(SocketEndpoint):
             log, client_id = self._owner.connections.refusal_log, self.connection.client_id or link.client_id
             for outcome, reason in link.to_log:
                 log.write_about(outcome, client_id, self.connection.address, reason)
+                trace_event(self.connection, "warning", f"{outcome}: {reason}")
+                if outcome == CLOSED:
+                    self.connection.abort_reason = reason
             link.to_log.clear()
         frames, data = self._protocol.take()
         if data and not self._is_disconnected:

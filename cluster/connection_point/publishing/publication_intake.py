@@ -183,6 +183,8 @@ class PublicationIntake:
         session = connection.session
         if session is None or connection.backlog or connection.full_ms is not None or self._membership.recovering:
             return False
+        if connection.traces:
+            return False
         own, after = session.publications, connection.publishes_after
         return own.next_sequence is not None and not own.unacknowledged and (not after or self._journal.has(after))
 

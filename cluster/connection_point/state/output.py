@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.connection_point.clients.traces import trace_frame
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Instruction
@@ -23,6 +24,8 @@ class Output(list[Instruction]):
             return
         if session.greeting is not None and isinstance(frame, frames.Ping | frames.Move):
             return  # Welcome must come first. A skipped Ping or Move is repeated later, or is not needed.
+        if connection.traces:
+            trace_frame(connection, frame)
         connection.endpoint.send(frame)
 
     def take(self) -> list[Instruction]:

@@ -45,7 +45,7 @@ from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.wire import columns, frames
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, PASSIVE
-from cluster.wire.results import NAME_ATTRIBUTE
+from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE
 
 DURABLE_POLICIES = ("block", "drop_oldest")
 CHANGE_US = 20
@@ -101,6 +101,7 @@ class SubscriptionIntake:
         self._public_conditions = public_conditions
         self._answered = answered
         self._filter_parsing = filter_parsing
+        self._has_client_events = config.log.client_events
         self._log = RefusalLog(clock, out)
         self._folds = folds
         self._contexts = contexts
@@ -149,7 +150,10 @@ class SubscriptionIntake:
         self._open(session, frame, accepted)
         if accepted.hint:
             self._changes.in_flight[session.subscriptions.held[frame.number].change].warning = accepted.hint
-        if NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
+        if not self._has_client_events and NAME_ATTRIBUTE in accepted.filter and CLIENT_EVENTS in accepted.filter:
+            warning = "this cluster publishes no client events: its configuration needs log.client_events: true"
+            self._changes.in_flight[session.subscriptions.held[frame.number].change].warning = warning
+        elif NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
             cost += self._warn_of_withheld_results(session, frame.number, accepted.normal_form)
         return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
@@ -67,6 +68,10 @@ class Launched:
             self.left += 1
 
 
+def untimed(log):
+    return re.sub(r"(?m)^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z ", "", log)
+
+
 @pytest.fixture
 def launched(monkeypatch: pytest.MonkeyPatch) -> Launched:
     return Launched(monkeypatch)
@@ -76,16 +81,16 @@ def test_it_prints_bare_addresses_for_scripts_and_sentences_for_people(launched:
     result = kittiwake("up")
     assert result.exit_code == 0
     assert result.stdout.splitlines() == ENDPOINTS
-    assert result.stderr.splitlines() == [
-        "kittiwake: loading matcher 0",
+    assert untimed(result.stderr).splitlines() == [
+        "WARNING kittiwake: loading matcher 0",
         "ready on kittiwake://127.0.0.1:7400,127.0.0.1:7401 after 0 s, data in ~/.local/state/kittiwake/local; "
         "Ctrl-C ends it",
         f"the map: {PAGE}  the console: {PAGE}cluster#KEY",
         "open to all users of this machine; kittiwake user add closes it",
         "try, in another terminal:  kittiwake sub          everything, as it comes",
         "                           kittiwake replay demo  a made-up city, an hour a second",
-        "kittiwake: lost matcher 0",
-        "kittiwake: down",
+        "WARNING kittiwake: lost matcher 0",
+        "INFO kittiwake: down",
     ]
     assert launched.left == 1
 
@@ -152,7 +157,9 @@ def test_it_says_that_it_goes_on_where_an_earlier_version_was(
     result = kittiwake("up")
     (config,) = launched.configs
     assert config.directory == tmp_path / "work" / "data"
-    assert result.stderr.startswith(f"kittiwake: using the data in {config.directory}, where an earlier version ")
+    assert untimed(result.stderr).startswith(
+        f"WARNING kittiwake: using the data in {config.directory}, where an earlier version "
+    )
 
 
 def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> None:
