@@ -49,11 +49,11 @@ def report(line: str) -> None:
     log.log(logging.INFO if isinstance(line, Info) else logging.WARNING, "%s", line)
 
 
-def announce(text: str, level: int = logging.INFO) -> None:
+def announce(text: str) -> None:
     """Print a line of a command's startup summary, at any log level: as it is, or as an entry of a JSON log."""
     handler = _installed()
     if handler is not None and handler.is_json:
-        handler.write(logging.LogRecord(log.name, level, "", 0, text, None, None))
+        handler.write(logging.LogRecord(log.name, logging.INFO, "", 0, text, None, None))
     else:
         _print(text)
 
@@ -172,6 +172,12 @@ def start_logging(settings: LogSettings, process: str = "") -> None:
     logging.root.addHandler(handler)
     log.setLevel(level)
     logging.captureWarnings(True)
+
+
+def write_summaries() -> None:
+    """Write the pending summaries now, because the process is about to be killed."""
+    if (handler := _installed()) is not None:
+        handler.end_period()
 
 
 def stop_logging() -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import ray
 
-from actors.logs import stop_logging
+from actors.logs import write_summaries
 from cluster.config import Config
 from cluster.config.machines import processes_fitting
 from cluster.messages import Node
@@ -103,7 +103,7 @@ def _take_normal_priority() -> None:
 def leave(error: BaseException) -> None:
     """Exit the process immediately after a fatal error, which the caller has already logged."""
     del error
-    stop_logging()
+    write_summaries()
     sys.stderr.flush()
     os._exit(FAILED_EXIT)
 

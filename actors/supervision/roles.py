@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from actors.logs import start_logging
+from actors.logs import start_logging, write_summaries
 from actors.supervision.processes import leave, node_address, prepare_process
 from cluster.config import config_from
 from cluster.messages import EXIT_POINT, MATCHER, Peer
@@ -125,6 +125,7 @@ class RoleActor:
 
     async def stop(self) -> None:
         """Close every port, and every link to a peer process."""
+        write_summaries()
         if self._shell is not None and not self._shell.is_stopped:
             await self._shell.stop()
         self._stopped.set()

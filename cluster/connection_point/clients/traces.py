@@ -16,6 +16,7 @@ from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
 from cluster.errors import CodecError
 from cluster.messages.operators import TraceClient
+from cluster.users.names import prefix_of
 from cluster.wire import columns, frames
 from cluster.wire.codec import decode_client_frame
 
@@ -55,11 +56,16 @@ class Traces:
     def attach(self, connection: Connection, user: str = "") -> None:
         """Find the traces of a connection whose client id has changed. `user` is the name claimed before the login."""
         if self._running:
-            names = connection.client_id, *([f"{user}/{connection.client_id}"] if user else [])
+            names = (
+                connection.client_id,
+                *([f"{prefix_of(user)}/{connection.client_id.removeprefix('/')}"] if user else []),
+            )
             connection.traces = tuple(one for one in self._running.values() if any(map(one.follows, names)))
 
     def tick(self) -> None:
         """End the traces that are no longer polled."""
+        for trace in self._running.values():
+            trace.polled_ms = trace.polled_ms or self._clock.now_ms  # the clock is 0 before the first Tick
         for key in [key for key, one in self._running.items() if self._clock.now_ms - one.polled_ms > LEASE_MS]:
             ended = self._running.pop(key)
             for connection in self._connections.values():

@@ -58,7 +58,7 @@ def test_summaries_account_for_every_omitted_line(capsys):
             report("the disk is full")
             report(f"client 'truck-{chr(97 + number % 26)}' from 192.0.2.{number} is refused")
         report("something else")
-        logs._installed().end_period()
+        logs.write_summaries()
         report("the disk is full")
     entries = [json.loads(line) for line in capsys.readouterr().err.splitlines()]
     assert [one.get("omitted") for one in entries] == [None] * 24 + [232, 215, 1]
@@ -209,7 +209,6 @@ async def test_traces_are_bounded_and_end_without_polls(tmp_path, monkeypatch, c
         await lab.subscribe("n > 100")
         for number in range(20):
             await lab.publish({"n": number})
-        await lab.flush()
         document = await broker.admin.trace("0", "lab")
         assert len(document["entries"]) == 5
         assert document["omitted"] > 17

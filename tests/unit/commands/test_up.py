@@ -177,7 +177,7 @@ def test_it_stays_while_the_coordinator_does_not_answer(launched: Launched) -> N
     launched.broker = Silent()
     result = kittiwake("up")
     assert result.exit_code == 0
-    said = [line.partition(":")[2].strip() for line in result.stderr.splitlines()[6:]]
+    said = [line.partition("kittiwake:")[2].strip() for line in result.stderr.splitlines()[6:]]
     # Each event is reported once.
     assert [line.partition(":")[0] for line in said] == [
         "no answer",
