@@ -58,12 +58,9 @@ class Lines:
         if len(text) > bytes_max:
             raise ConfigError(f"{source}: {len(text)} bytes, the limit is {bytes_max}")
         try:
-            utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
             # The C parser is four times as fast but has worse error messages, so use it only for large files.
             fast = len(text) > FILE_BYTES and yaml.__with_libyaml__
-            loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(
-                _tidied(text.decode("utf-16" if utf16 else "utf-8-sig"))
-            )
+            loader = (yaml.CSafeLoader if fast else yaml.SafeLoader)(decoded_yaml(text))
             node = loader.get_single_node()
             self._loader = loader
             self.value: Any = None if node is None else self._plain(node, ())
@@ -164,6 +161,12 @@ class Lines:
         if not isinstance(found, str | None):
             self.texts[path] = text
         return found
+
+
+def decoded_yaml(text: bytes) -> str:
+    """Return a YAML file's text as it is parsed. Raises UnicodeDecodeError."""
+    utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return _tidied(text.decode("utf-16" if utf16 else "utf-8-sig"))
 
 
 def _tidied(text: str) -> str:

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import sqlite3
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +15,13 @@ from cluster.errors import KittiwakeError, newer_format
 HEADER_BYTES = 100
 NETWORK = {"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre"}
 """Network file systems, whose locks are held by the server."""
+BACKUP_MARKER = "backup.running"
+"""A file in the data directory that `kittiwake backup` keeps touching while it copies the databases."""
+BACKUP_CHECK_S = 0.25
+BACKUP_LEASE_S = 30.0
+"""The age at which BACKUP_MARKER is ignored, so that a killed backup cannot make the write-ahead logs fill the disk."""
+CHECKPOINT_PAGES = 1000
+"""SQLite's default for the length of the write-ahead log at which it is copied to the database and restarted."""
 
 
 class StoreError(KittiwakeError):
@@ -28,6 +36,23 @@ class StoreUnavailable(StoreError):
 
 class Fenced(StoreError):
     """Another process has taken over what this process was writing, so this process must exit."""
+
+
+class _Database(sqlite3.Connection):
+    """A connection that postpones its checkpoints while a backup copies the file (`actors/backup/databases.py`)."""
+
+    marker: Path
+    _next_check_s = 0.0
+
+    def follow_backup(self) -> None:
+        now_s = time.monotonic()
+        if now_s >= self._next_check_s:
+            self._next_check_s = now_s + BACKUP_CHECK_S
+            try:
+                is_copied = abs(time.time() - self.marker.stat().st_mtime) < BACKUP_LEASE_S
+            except OSError:
+                is_copied = False
+            self.execute(f"PRAGMA wal_autocheckpoint = {0 if is_copied else CHECKPOINT_PAGES}").fetchall()
 
 
 def open_database(path: Path, file_format: int, script: str, *, timeout_s: float) -> sqlite3.Connection:
@@ -47,7 +72,10 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         if 0 < path.stat().st_size < HEADER_BYTES:
             raise StoreError(f"{path}: file is torn")  # SQLite would treat it as an empty database
         # Autocommit, so only `transaction` starts a transaction. Different threads may use it, one at a time.
-        database = sqlite3.connect(path, timeout=timeout_s, isolation_level=None, check_same_thread=False)
+        database = sqlite3.connect(
+            path, timeout=timeout_s, isolation_level=None, check_same_thread=False, factory=_Database
+        )
+        database.marker = path.with_name(BACKUP_MARKER)
     except (OSError, sqlite3.Error) as error:
         raise StoreError(f"{path}: {error}") from error
     try:
@@ -98,6 +126,8 @@ def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
 @contextlib.contextmanager
 def transaction(database: sqlite3.Connection) -> Iterator[None]:
     """Run the block in one durable transaction, and roll back if it raises. Raises sqlite3.Error."""
+    if isinstance(database, _Database):
+        database.follow_backup()
     database.execute("BEGIN IMMEDIATE")
     try:
         yield

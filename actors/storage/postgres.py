@@ -8,9 +8,11 @@ each transaction records its batch number. Statements passed directly to `Postgr
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import secrets
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -154,6 +156,20 @@ class Postgres:
                 self._send_timeout_ms = SEND_TIMEOUT_MS
                 self._disconnect()
             return rows
+
+    @contextlib.contextmanager
+    def snapshot(self) -> Iterator[PrimaryConnection]:
+        """Open a connection that reads the whole schema as it was at one instant. Raises like `create`."""
+        try:
+            with self._connect() as connection, connection.transaction():
+                connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+                if connection.execute("SELECT to_regclass('format')").fetchall()[0][0] is not None:
+                    ((version,),) = connection.execute("SELECT version FROM format").fetchall()
+                    if version > FORMAT:
+                        raise StoreError(f"{self.name}: {newer_format(version, FORMAT)}")
+                yield connection
+        except psycopg.Error as error:
+            raise self._translate(error) from error
 
     def close(self) -> None:
         with self._lock:

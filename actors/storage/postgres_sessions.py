@@ -177,10 +177,10 @@ class PostgresSessions:
         rows = self._postgres.run(
             (f"SELECT {', '.join(table.columns)} FROM {table.name} WHERE slot = %s", (self._slot,))
         )
-        is_text = [_is_text(table, column) for column in table.columns]
-        if not any(is_text):
+        texts = [is_text(table, column) for column in table.columns]
+        if not any(texts):
             return rows
-        return [tuple(one.decode() if text else one for one, text in zip(row, is_text, strict=True)) for row in rows]
+        return [tuple(one.decode() if text else one for one, text in zip(row, texts, strict=True)) for row in rows]
 
 
 class SlotOwner:
@@ -223,7 +223,8 @@ def read_dead_letters(config: Config, slot: int | None = None) -> list[bytes]:
         return [line for (line,) in postgres.run((select, (slot,)))]
 
 
-def _is_text(table: Table, column: str) -> bool:
+def is_text(table: Table, column: str) -> bool:
+    """Return whether a `bytea` column holds text."""
     return column in _TEXT or (table is REPLACING and column == "key")
 
 
@@ -233,7 +234,7 @@ def _type(column: str) -> str:
 
 def _array(table: Table, column: str, values: tuple[Any, ...]) -> list[bytes] | str:
     """Return a column's values as a parameter. Numbers become an array literal, which psycopg need not inspect."""
-    if _is_text(table, column):
+    if is_text(table, column):
         return [text.encode() for text in values]
     if column in _BYTES:
         return list(values)

@@ -1,0 +1,153 @@
+"""Writes the backup of a cluster, whether or not it is running.
+
+The databases are copied before the end of the matched output, the dead letters and the users. The backup therefore has
+whatever the databases refer to.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sqlite3
+import tempfile
+import zipfile
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+import yaml
+
+from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupError, Index, open_archive, sync_folder
+from actors.backup.databases import copy_databases, databases_in
+from actors.backup.references import OUTPUT_FOLDER, ReferencedFiles
+from actors.storage.ngsi_key import NGSI_KEY
+from actors.storage.store import AUTOSCALER_FILE, store_path
+from actors.storage.stored_users import WEB_SECRET
+from cluster.config import USERS_FILE, Config, load_config
+from cluster.coordinator.stored_state import decode_state, encode_state
+from cluster.errors import ConfigError
+
+SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET)
+"""The files of a data directory that are replaced as a whole. A store has them as documents."""
+
+
+def make_backup(
+    config: Config, config_path: Path | None, file: Path, *, with_output: bool = True, replaces: bool = False
+) -> Index:
+    """Write a backup, verify it, and only then give it its name. Raises BackupError.
+
+    Args:
+        config_path: The file from which `config` was loaded. With None, the backup gets a file generated from `config`.
+        replaces: Whether `file` may exist.
+    """
+    if config.store.url is None and not databases_in(config.directory) and not config.users_file.exists():
+        raise BackupError(f"{config.directory} holds no cluster's data; --config or --directory chooses the cluster")
+    if not file.parent.is_dir():
+        raise BackupError(f"there is no folder {file.parent}")
+    _check_target(file, replaces)
+    try:
+        with tempfile.TemporaryDirectory(prefix=".kittiwake-backup-", dir=file.parent) as folder:
+            draft = Path(folder, "backup.zip")
+            with open(draft, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
+                with zipfile.ZipFile(stream, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+                    _write(ArchiveWriter(archive), config, config_path, Path(folder), with_output)
+                stream.flush()
+                os.fsync(stream.fileno())
+            with open_archive(draft) as written:
+                written.verify()
+            _check_target(file, replaces)
+            draft.replace(file)
+        sync_folder(file.parent)
+    except sqlite3.Error as error:
+        raise BackupError(f"no backup was written: {file.parent}: {error}") from error
+    except OSError as error:
+        raise BackupError(f"no backup was written: {error.filename or file}: {error.strerror or error}") from error
+    return written.index
+
+
+def _check_target(file: Path, replaces: bool) -> None:
+    if os.path.lexists(file) and not replaces:
+        raise BackupError(f"{file} exists; choose another name, or replace the file with --force")
+    if file.exists() and not file.is_file():
+        raise BackupError(f"{file} is not a regular file")
+
+
+def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, folder: Path, with_output: bool) -> None:
+    notes: list[str] = []
+    referenced = ReferencedFiles(archive, notes)
+    text = _config_text(config, config_path, notes)
+    archive.add(CONFIG_FILE, [referenced.config_text(text, (config_path or Path(CONFIG_FILE)).absolute())])
+    output = None
+    if config.output.path is not None and with_output:
+        from actors.backup.output import OutputCopy  # needs pyarrow
+
+        output = OutputCopy(config, archive, OUTPUT_FOLDER, notes)
+        output.add_segments()
+    elif config.output.path is not None:
+        notes.append("the matched output was left out")
+    time = datetime.now(UTC).isoformat(timespec="seconds")
+    if config.store.url is None:
+        directory, users = config.directory, config.users_file.absolute()
+        databases = copy_databases(directory, folder)
+    else:
+        from actors.backup.store import export_store  # needs psycopg
+
+        directory, users = folder, folder / USERS_FILE
+        export_store(config, folder, SMALL_FILES, None if output is None else output.log_name(config))
+        databases = databases_in(folder)
+        if output is not None:
+            output.use_export(folder)
+    if output is not None:
+        output.finish()
+    for path in sorted(directory.glob("dead-letters-*.jsonl*")):  # a file comes before its rotated predecessor
+        with contextlib.suppress(FileNotFoundError):
+            lines = path.read_bytes()
+            archive.add(path.name, [lines[: lines.rfind(b"\n") + 1]])
+    for name in SMALL_FILES:
+        with contextlib.suppress(FileNotFoundError):
+            archive.add_file(name, directory / name)
+    if users.exists():
+        referenced.add_users(users)
+    elif config.users is not None:
+        notes.append(f"there are no users, although the configuration names {config.users_file}")
+    if store_path(folder) in databases and config.output.path is not None:
+        _move_output(store_path(folder), OUTPUT_FOLDER if with_output else None)
+    for path in databases:
+        archive.add_file(path.name, path)
+    archive.finish(config.name, time, notes)
+
+
+def _move_output(database: Path, path: str | None) -> None:
+    """Record the output's new place in the coordinator's state, or `since` would distrust its older rows."""
+    # Opening a CoordinatorStore would raise the format number, and an older release could then not use the backup.
+    with contextlib.closing(sqlite3.connect(database)) as copy, copy:
+        for (data,) in copy.execute("SELECT data FROM memory").fetchall():
+            state = decode_state(data)
+            if (since := state.stored_since) is not None and since.path != path:
+                state.stored_since = None if path is None else msgspec.structs.replace(since, path=path)
+                copy.execute("UPDATE memory SET data = ?", (encode_state(state),))
+
+
+def _config_text(config: Config, path: Path | None, notes: list[str]) -> bytes:
+    if path is not None:
+        try:
+            load_config(path, guarded=False)
+            return path.read_bytes()
+        except ConfigError as error:
+            notes.append(f"{CONFIG_FILE} has the running cluster's settings, without an uplink's, because: {error}")
+    return _generated(config)
+
+
+def _generated(config: Config) -> bytes:
+    """Return a configuration file with the settings that differ from the defaults."""
+
+    def changed(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+        return {
+            key: changed(one, defaults[key]) if isinstance(one, dict) and isinstance(defaults.get(key), dict) else one
+            for key, one in values.items()
+            if key not in defaults or one != defaults[key]
+        }
+
+    values, defaults = (msgspec.json.decode(msgspec.json.encode(one)) for one in (config, Config()))
+    return yaml.safe_dump(changed(values, defaults), sort_keys=False, allow_unicode=True).encode()

@@ -1,0 +1,142 @@
+"""Collects the files that a configuration names, and rewrites its paths so that they point into the backup.
+
+The YAML text is edited in place, so the restored files keep their comments.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from actors.backup.archive import ArchiveWriter, BackupError
+from cluster.config import SHIPPED_OUTLINES, USERS_FILE
+from cluster.users.editing import LOADER
+from cluster.yaml_lines import MERGE, decoded_yaml
+
+OUTPUT_FOLDER: Final = "output"
+_RESTORED: Final[dict[str, str | bool | None]] = {
+    "users": USERS_FILE,
+    "output/path": OUTPUT_FOLDER,
+    **dict.fromkeys(("output/endpoint", "output/region", "output/credentials_file", "store/url", "ray/address")),
+    "ray/grow": False,
+}
+"""The settings that keep a restored cluster away from the original's users, output, database and machines."""
+_CONFIG_PATHS: Final = re.compile(
+    r"""(client_port|web|ngsi|lanes|mqtt/listeners)/tls/\w+ | (\w+|sinks/[^/]*(/\w+)?)/\w+_file
+      | web/(ca|limits|outline) | ngsi/ca | upstream/(ca|certificate|key) | mqtt/devices(/file)? | autoscaler""",
+    re.VERBOSE,
+)
+"""Matches the keys of a configuration, joined by slashes, whose value is a file."""
+_USERS_PATHS: Final = re.compile(r"tokens/keys|hook/ca")
+_POLICY_PATHS: Final = re.compile(r"(\w+/)*interest")
+_ANCHOR: Final = re.compile(r"(&\S+\s+)?")
+
+
+class ReferencedFiles:
+    """Adds the files that a configuration names to an archive, below `files/`. Missing files go to `notes`."""
+
+    def __init__(self, archive: ArchiveWriter, notes: list[str]) -> None:
+        self._archive, self._notes = archive, notes
+        self._names: dict[Path, str] = {}
+
+    def config_text(self, text: bytes, source: Path) -> bytes:
+        """Add the files that a configuration names, except its users, and return the rewritten configuration."""
+
+        def new_value(keys: str, value: str) -> object:
+            if keys == "web/outline" and value in SHIPPED_OUTLINES:
+                return value
+            if _CONFIG_PATHS.fullmatch(keys):
+                value = "files/" + self._add(source, value, _POLICY_PATHS if keys == "autoscaler" else None)
+            return _RESTORED.get(keys, value)
+
+        return rewritten(text, source, new_value)
+
+    def add_users(self, path: Path) -> None:
+        self._archive.add(USERS_FILE, [self._with_files(path, _USERS_PATHS, "files/")])
+
+    def _with_files(self, path: Path, pattern: re.Pattern[str], prefix: str) -> bytes:
+        def new_value(keys: str, value: str) -> object:
+            return prefix + self._add(path, value) if pattern.fullmatch(keys) else value
+
+        text = path.read_bytes()
+        try:
+            return rewritten(text, path, new_value)
+        except BackupError as error:  # an unfinished edit must not cost the night's backup
+            self._notes.append(f"{error}; the backup has the file as it is")
+            return text
+
+    def _add(self, source: Path, value: str, pattern: re.Pattern[str] | None = None) -> str:
+        """Add the file that `source` names, and return its name in `files/`. `pattern` matches its own paths."""
+        path = source.parent / Path(value).expanduser()
+        if path not in self._names:
+            taken = {name.casefold() for name in self._names.values()}
+            names = (f"{number}-{path.name}" if number > 1 else path.name for number in range(1, len(taken) + 2))
+            self._names[path] = name = next(name for name in names if name.casefold() not in taken)
+            if path.is_file():
+                content = path.read_bytes() if pattern is None else self._with_files(path, pattern, "")
+                self._archive.add(f"files/{name}", [content])
+            else:
+                self._notes.append(f"files/{name} is missing: {source} names {path}, which is not a file")
+        return self._names[path]
+
+
+def with_data_directory(text: bytes, directory: Path) -> bytes:
+    """Return the text of a configuration with this `data_directory`."""
+    source = Path("the backup's configuration")
+    decoded, root = _parsed(text, source)
+    if any(keys == "data_directory" for keys, _ in _scalars(root, "")):
+        return rewritten(text, source, lambda keys, old: str(directory) if keys == "data_directory" else old)
+    entry = f"data_directory: {_quoted(str(directory))}"
+    if not isinstance(root, yaml.MappingNode) or not root.value:
+        return f"{entry}\n".encode()
+    first = root.value[0][0].start_mark
+    separator = ", " if root.flow_style else "\n" + " " * first.column
+    return f"{decoded[: first.index]}{entry}{separator}{decoded[first.index :]}".encode()
+
+
+def _parsed(text: bytes, source: Path) -> tuple[str, Any]:
+    try:
+        decoded = decoded_yaml(text)
+        return decoded, yaml.compose(decoded, Loader=LOADER)
+    except (yaml.YAMLError, UnicodeDecodeError) as error:
+        raise BackupError(f"{source}: not YAML: {error}") from error
+
+
+def rewritten(text: bytes, source: Path, new_value: Callable[[str, str], object]) -> bytes:
+    """Replace each scalar by what `new_value` returns, given the scalar's keys and its value."""
+    decoded, root = _parsed(text, source)
+    edits = {}  # by position, because several aliases can share one node
+    for keys, node in _scalars(root, ""):
+        if node.value and not node.tag.endswith(":null") and (value := new_value(keys, node.value)) != node.value:
+            edits[node.start_mark.index, node.end_mark.index] = value
+    for (begin, end), value in sorted(edits.items(), reverse=True):
+        anchor, old = _ANCHOR.match(decoded, begin), decoded[begin:end]
+        assert anchor is not None, "the pattern matches an empty text"
+        decoded = decoded[: anchor.end()] + _quoted(value) + old[len(old.rstrip()) :] + decoded[end:]
+    return decoded.encode()
+
+
+def _scalars(node: Any, keys: str, seen: set[tuple[int, str]] | None = None) -> Iterator[tuple[str, Any]]:
+    """Yield the scalar nodes with their keys, joined by slashes. The elements of a list have the list's keys."""
+    seen = set() if seen is None else seen
+    if (id(node), keys) in seen or keys.count("/") > 3:  # no path lies deeper, and aliases can form cycles
+        return
+    seen.add((id(node), keys))
+    if isinstance(node, yaml.ScalarNode):
+        yield keys, node
+    elif isinstance(node, yaml.SequenceNode):
+        for element in node.value:
+            yield from _scalars(element, keys, seen)
+    elif isinstance(node, yaml.MappingNode):
+        for key, value in node.value:
+            name = str(key.value).replace("/", "_").strip()
+            yield from _scalars(value, keys if key.tag == MERGE else f"{keys}/{name}".removeprefix("/"), seen)
+
+
+def _quoted(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False)

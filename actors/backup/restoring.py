@@ -1,0 +1,71 @@
+"""Restores a backup as a new data directory, which also holds the configuration and its keys."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupError, Index, open_archive, sync_folder
+from actors.backup.references import with_data_directory
+from cluster.config import USERS_FILE
+
+STAGING: Final = ".restoring"
+
+
+def restore_backup(file: Path, directory: Path) -> Index:
+    """Restore into a folder that is missing or empty. Raises BackupError, and then leaves no file behind."""
+    directory = directory.absolute()
+    with open_archive(file) as archive:
+        is_new = not directory.exists()
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _check_empty(directory)
+        staging = directory / STAGING  # inside the directory, which may be a mount point
+        staging.mkdir(mode=0o700)
+        try:
+            _extract(archive, staging, directory)
+            _check_empty(directory, STAGING)
+            directory.chmod(0o700)
+            # Users first and the configuration last, so that an interrupted restore cannot start an open broker.
+            for name in sorted(os.listdir(staging), key=lambda name: (name != USERS_FILE, name == CONFIG_FILE)):
+                (staging / name).rename(directory / name)
+        except OSError as error:
+            raise BackupError(f"cannot restore into {directory}: {error.strerror}") from error
+        finally:
+            shutil.rmtree(staging, ignore_errors=True)
+            if is_new:
+                with contextlib.suppress(OSError):
+                    directory.rmdir()  # only if it is still empty
+        sync_folder(directory)
+        sync_folder(directory.parent)
+        return archive.index
+
+
+def _check_empty(directory: Path, *ignored: str) -> None:
+    found = sorted(set(os.listdir(directory)) - {"lost+found", *ignored})
+    if found == [STAGING]:
+        raise BackupError(
+            f"another restore into {directory} is running, or was interrupted: then delete {STAGING} there"
+        )
+    if found:
+        raise BackupError(f"{directory} is not empty (it has {found[0]}), and a restore never overwrites anything")
+
+
+def _extract(archive: ArchiveReader, staging: Path, directory: Path) -> None:
+    needed, free = archive.index.bytes, shutil.disk_usage(staging).free
+    if needed > free:
+        raise BackupError(f"the backup needs {needed:,} bytes, and {directory} has {free:,} free")
+    folders = set()
+    for name in archive.index.files:
+        for parent in reversed(Path(name).parents):
+            (staging / parent).mkdir(mode=0o700, exist_ok=True)
+            folders.add(staging / parent)
+        chunks = archive.chunks(name)
+        with open(staging / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as copy:
+            copy.writelines([with_data_directory(b"".join(chunks), directory)] if name == CONFIG_FILE else chunks)
+            copy.flush()
+            os.fsync(copy.fileno())
+    for folder in folders:
+        sync_folder(folder)
