@@ -117,8 +117,9 @@ class Handle:
         self.number, instructions = self._pool.step(self.number, event)
         return instructions
 
-    def start(self) -> list[Instruction]:
+    def start(self, nonce: str = "") -> list[Instruction]:
         """Start the coordinator and return its first instructions."""
+        assert not nonce, "the explored cluster has no id"
         self.number, instructions = self._pool.step(self.number, None)
         return instructions
 
