@@ -42,7 +42,7 @@ limits_option = click.option(
     "limits_path",
     type=click.Path(dir_okay=False),
     metavar="FILE",
-    help="Air-quality limit values. Default: those of the EU and the WHO.",
+    help="Limit values. Default: those of the EU and the WHO for air quality.",
 )
 transitions_option = click.option(
     "--transitions",
@@ -105,7 +105,8 @@ def exceedances(limits_path: str | None, **given: Any) -> None:
     """Compare the readings with limit values.
 
     Writes the tables exceedances, exceedance_episodes (consecutive exceedances merged) and exceedance_compliance (count
-    and hours per year). With --follow, only exceedances of hourly limits are written.
+    and hours per year). Limits on single readings add excursions and time_in_range. With --follow, only exceedances of
+    hourly limits without groups are written.
     """
     with _analytics():
         from cluster.readings.limits import load_limits
@@ -196,8 +197,8 @@ def report(
 ) -> None:
     """Write DIR/report.html, a self-contained page that opens offline.
 
-    It shows a map of exceedances by station, time series, values by hour and weekday, the highest readings, and the
-    latency around each transition.
+    It shows a map of exceedances by station, the minutes out of range, time series, values by hour and weekday, the
+    highest readings, and the latency around each transition.
     """
     operations = None if transitions is None else operations_in(transitions)
     with _analytics():

@@ -1,8 +1,8 @@
-"""Loads and validates air-quality limit values from YAML. The default list is `configs/limits.yaml`.
+"""Loads and validates limit values from YAML. The default list is `configs/limits.yaml`, for air quality.
 
-A mean exceeds a limit only if it is strictly greater. The averaging periods follow Directive 2008/50/EC, annexes VII
-and XI:
+A value exactly at a bound is within the limit. The means follow Directive 2008/50/EC, annexes VII and XI:
 
+    reading       each single reading, without averaging
     hour          a clock hour in UTC
     eight_hours   the day's highest running eight-hour mean; each mean belongs to the day on which it ends
     day           a local calendar day
@@ -11,18 +11,22 @@ and XI:
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import Meta, field
 
 from cluster.config import Settings, read_lines, settings_from
 from cluster.errors import ConfigError
+from cluster.language.normal import Value
+from cluster.readings.reading import station_name
 from cluster.yaml_lines import Lines
 
-Averaging = Literal["hour", "eight_hours", "day", "year"]
+Averaging = Literal["reading", "hour", "eight_hours", "day", "year"]
 Share = Annotated[float, Meta(gt=0, le=1)]
 Name = Annotated[str, Meta(min_length=1, max_length=100)]
+Label = str | int | bool
 
 ROOT = Path(__file__).parents[2]
 DEFAULT_PATHS = (ROOT / "kittiwake" / "configs" / "limits.yaml", ROOT / "configs" / "limits.yaml")
@@ -38,7 +42,7 @@ class Coverage(Settings, frozen=True):
 
 
 class Limit(Settings, frozen=True):
-    """An air-quality limit value for one quantity and averaging period."""
+    """An upper limit, a lower limit or a band for one quantity and averaging period."""
 
     name: Name
     """The unique name shown in tables and reports."""
@@ -46,9 +50,10 @@ class Limit(Settings, frozen=True):
     """The regulation or guideline that the limit belongs to, such as "EU 2008"."""
     quantity: Name
     averaging: Averaging
-    value: Annotated[float, Meta(gt=0)]
-    unit: Name
-    """The unit of both `value` and the readings. Units are not converted."""
+    value: float | None = None
+    """The upper bound."""
+    unit: Annotated[str, Meta(max_length=100)] = ""
+    """The unit of both the bounds and the readings. Units are not converted."""
     allowed: Annotated[int, Meta(ge=0)] = 0
     """How often per calendar year the limit may be exceeded. For an eight-hour mean, this counts days."""
     consecutive: Annotated[int, Meta(ge=1, le=24)] = 1
@@ -57,11 +62,52 @@ class Limit(Settings, frozen=True):
     It is 1 except for alert thresholds.
     """
     note: str = ""
+    low: float | None = None
+    """The lower bound."""
+    where: dict[Name, Label | Annotated[list[Label], Meta(min_length=1)]] = field(default_factory=dict)
+    """The group that the limit applies to: the value, or the possible values, of each of these attributes."""
+    gap_minutes: Annotated[float, Meta(gt=0)] = 30
+    """For single readings: a longer time between two readings counts as time without data."""
+
+    @property
+    def bounds(self) -> tuple[float | None, float | None]:
+        """The lower and the upper bound."""
+        return None if self.low is None else float(self.low), None if self.value is None else float(self.value)
+
+    @property
+    def group(self) -> dict[str, frozenset[str]]:
+        """The values of `where` in the text form of `label_of`."""
+        listed = {name: values if isinstance(values, list) else [values] for name, values in self.where.items()}
+        return {name: frozenset(label_of(value) or "" for value in values) for name, values in listed.items()}
+
+    def excess(self, value: float) -> float:
+        """Return how far a value is beyond the nearer bound. It is zero or negative within the limit."""
+        return max(
+            -math.inf if self.value is None else value - self.value, -math.inf if self.low is None else self.low - value
+        )
 
 
 class Limits(Settings, frozen=True):
     coverage: Coverage = Coverage()
     limits: tuple[Limit, ...] = ()
+
+    def families(self) -> list[list[Limit]]:
+        """Return the limits in lists of alternatives, of which the first that matches a reading applies to it.
+
+        Limits with the same set, quantity, averaging and `consecutive` are alternatives if one of them has `where`. The
+        one without `where` comes last. Every other limit is alone in its list.
+        """
+        keys = [(one.set, one.quantity, one.averaging, one.consecutive) for one in self.limits]
+        grouped = {key for key, limit in zip(keys, self.limits, strict=True) if limit.where}
+        found: dict[object, list[Limit]] = {}
+        for key, limit in zip(keys, self.limits, strict=True):
+            found.setdefault(key if key in grouped else limit.name, []).append(limit)
+        return [sorted(family, key=lambda limit: not limit.where) for family in found.values()]
+
+
+def label_of(value: Value) -> str | None:
+    """Return an attribute as text, so that 7, 7.0 and "7" name the same group."""
+    return str(value).lower() if isinstance(value, bool) else station_name(value)
 
 
 def limits_from(document: object, source: str, lines: Lines | None = None) -> Limits:
@@ -77,9 +123,28 @@ def limits_from(document: object, source: str, lines: Lines | None = None) -> Li
             raise ConfigError(f"{where}.consecutive: {limit.consecutive}, only hours can be asked for in a row")
         if limit.averaging == "year" and limit.allowed:
             raise ConfigError(f"{where}.allowed: {limit.allowed}, a year's mean is there once a year")
+        if limit.averaging == "reading" and limit.allowed:
+            raise ConfigError(f"{where}.allowed: {limit.allowed}, only means have a permitted number of exceedances")
+        _check_bounds(limit, where)
+    for family in found.families():
+        if len(defaults := [limit.name for limit in family if not limit.where]) > 1:
+            raise ConfigError(
+                f"{source}: limits: {defaults[0]!r} and {defaults[1]!r} both apply outside the group of "
+                f"{family[0].name!r}; give one of them `where`, or another `set`"
+            )
     if not found.limits:
         raise ConfigError(f"{source}: limits: none")
     return found
+
+
+def _check_bounds(limit: Limit, where: str) -> None:
+    if limit.low is None and limit.value is None:
+        raise ConfigError(f"{where}: needs `value` (the upper bound), `low` (the lower bound) or both")
+    for key, bound in (("low", limit.low), ("value", limit.value)):
+        if bound is not None and not math.isfinite(bound):
+            raise ConfigError(f"{where}.{key}: {bound}, expected a finite number")
+    if limit.low is not None and limit.value is not None and limit.low >= limit.value:
+        raise ConfigError(f"{where}.low: {limit.low:g} is not below the upper bound, value: {limit.value:g}")
 
 
 def load_limits(path: str | Path | None = None) -> Limits:

@@ -103,9 +103,11 @@ def what_of(one: Compliance) -> str:
     if one.averaging == "year":
         return f"{one.limit}: mean {number(one.peak)} {one.unit}, limit {number(one.value)}"
     times = f"{one.exceedances} times" if one.exceedances != 1 else "once"
-    return (
-        f"{one.limit}: {times} above {number(one.value)} {one.unit}, allowed {one.allowed}; highest {number(one.peak)}"
-    )
+    side, extreme = ("above", "highest") if one.peak > one.value else ("below", "lowest")
+    if one.averaging == "reading":
+        return f"{one.limit}: {times} out of range; {extreme} {number(one.peak)} {one.unit}"
+    bound = f"{number(one.value)} {one.unit}"
+    return f"{one.limit}: {times} {side} {bound}, allowed {one.allowed}; {extreme} {number(one.peak)}"
 
 
 def series_plot(facts: Facts, quantity: str) -> str:
@@ -113,12 +115,11 @@ def series_plot(facts: Facts, quantity: str) -> str:
     days = facts.days[quantity]
     width, height, left, right, top, bottom = 560.0, 190.0, 46.0, 20.0, 12.0, 24.0
     unit = facts.units.get(quantity, "")
-    limits = sorted(
-        {(one.value, one.set) for one in facts.limits.limits if one.quantity == quantity and one.averaging == "day"}
-    )
+    daily = [one for one in facts.limits.limits if one.quantity == quantity and one.averaging == "day"]
+    limits = sorted({(bound, one.set) for one in daily for bound in one.bounds if bound is not None})
     peak = max(day.highest for day in days)
     low = min(0.0, min(day.lowest for day in days))
-    high = max(peak * 1.05, low + 1e-9)
+    high = max(peak + 0.05 * abs(peak), low + 1e-9)
     x = Scale(days[0].day.toordinal(), max(days[-1].day.toordinal(), days[0].day.toordinal() + 1), left, width - right)
     y = Scale(low, high, height - bottom, top)
     parts = _y_axis(y, ticks(low, high, 4), left, width - right)
@@ -132,7 +133,7 @@ def series_plot(facts: Facts, quantity: str) -> str:
         parts.append(line([(x(day.day.toordinal()), y(day.mean)) for day in run], "curve"))
     above = -math.inf
     for value, names in groupby(reversed(limits), key=lambda each: each[0]):
-        if value <= high:
+        if low <= value <= high:
             label, at = f"{number(value)}: {', '.join(sorted(each for _, each in names))}", y(value)
             # put the label below the line if the previous limit is close
             beside = at - 3 if at - above > 14 else at + 10
@@ -200,7 +201,7 @@ def heat_map(facts: Facts, quantity: str) -> str:
             words = f"{name} {hour:02}:00 to {hour + 1:02}:00: " + (
                 "no reading" if mean is None else f"{number(mean)} {unit}"
             )
-            share = 0.5 if high == low else ((mean or low) - low) / (high - low)
+            share = 0.5 if high == low or mean is None else (mean - low) / (high - low)
             fill = {"class_": "empty"} if mean is None else {"fill": ramp(share)}
             parts.append(
                 tag(

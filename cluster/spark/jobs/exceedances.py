@@ -1,13 +1,15 @@
-"""The `exceedances` job: compares averaged readings with air quality limits.
+"""The `exceedances` job: compares readings and their means with limits.
 
-    exceedances   one row per mean above a limit
+    exceedances   one row per mean beyond a limit
     episodes      consecutive exceedances merged into one row, with duration and peak
     compliance    one row per limit, station and year: actual and allowed exceedances
+
+Limits on single readings add the tables of `excursions.py`. For a band, `value` is the bound nearer to the mean.
 
 Means with too little coverage (`limits.Coverage`) are omitted. An incomplete yearly mean still appears in `compliance`,
 but never counts as an exceedance. If a limit requires several consecutive hours, only episodes of that length count.
 
-Streaming updates only the exceedances of hourly limits. Everything else needs a batch run.
+Streaming updates only the exceedances of hourly limits without groups. Everything else needs a batch run.
 """
 
 from __future__ import annotations
@@ -16,24 +18,27 @@ from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyspark.sql import DataFrame, SparkSession, Window
+from pyspark.sql import Column, DataFrame, SparkSession, Window
 from pyspark.sql import functions as F
 
 from cluster.errors import ConfigError
 from cluster.readings.limits import Averaging, Limits
+from cluster.spark.jobs import excursions
 from cluster.spark.jobs.averages import hour_periods, hourly_means, periods
 from cluster.spark.jobs.closing import closing
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import COLUMNS as COLUMNS
-from cluster.spark.jobs.readings import followed, readings
+from cluster.spark.jobs.readings import COLUMNS as READING_COLUMNS
+from cluster.spark.jobs.readings import followed
 from cluster.spark.jobs.tables import FinishedTable, Stream, Table, upsert
+
+COLUMNS = (*READING_COLUMNS, "flags")
 
 EXCEEDANCES = Table("exceedances", ("limit", "station", "start"), month_of="start")
 EPISODES = Table("exceedance_episodes", ("limit", "station", "start"))
 COMPLIANCE = Table("exceedance_compliance", ("limit", "station", "year"))
 
 LIMIT_COLUMNS = (
-    "limit string, set string, quantity string, averaging string, value double, unit string, "
+    "limit string, set string, quantity string, averaging string, low double, value double, unit string, "
     "allowed int, consecutive int"
 )
 
@@ -45,26 +50,46 @@ def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
             each.set,
             each.quantity,
             each.averaging,
-            float(each.value),
+            *each.bounds,
             each.unit,
             each.allowed,
             each.consecutive,
         )
         for each in limits.limits
+        if each.averaging != "reading"
     ]
     return spark.createDataFrame(rows, LIMIT_COLUMNS)
 
 
 def compare_with_limits(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
-    """Join each hourly, daily or yearly mean with the air quality limits for it, adding the boolean column `above`."""
-    wanted: set[Averaging] = {limit.averaging for limit in limits.limits}
-    spoken_of = sorted({limit.quantity for limit in limits.limits})
-    hours = hourly_means(found.where(F.col("quantity").isin(spoken_of))).cache()
+    """Join each hourly, daily or yearly mean with its limits. The column `above` is true beyond either bound.
+
+    If limits have groups, `found` must come from `excursions.readings_with_limits`. A station's means then belong to
+    the group of its newest reading.
+    """
+    of_means = [limit for limit in limits.limits if limit.averaging != "reading"]
+    wanted: set[Averaging] = {limit.averaging for limit in of_means} or {"hour"}
+    found = found.where(F.col("quantity").isin(sorted({limit.quantity for limit in of_means})))
+    hours = hourly_means(found).cache()
     whole = periods(hours, wanted, timezone, limits.coverage).where(F.col("complete") | (F.col("averaging") == "year"))
-    beside = F.broadcast(limits_frame(found.sparkSession, limits))
-    return whole.join(beside, ["quantity", "averaging"]).withColumns(
-        {"above": F.col("complete") & (F.col("mean") > F.col("value"))}
-    )
+    joined = whole.join(F.broadcast(limits_frame(found.sparkSession, limits)), ["quantity", "averaging"])
+    if any(limit.where for limit in of_means):
+        newest = found.groupBy("station", "quantity").agg(F.max_by("applying", "time").alias("applying"))
+        joined = joined.join(newest, ["station", "quantity"]).where(excursions.applies(limits))
+    return _with_excess(joined)
+
+
+def _with_excess(joined: DataFrame) -> DataFrame:
+    """Add each mean's distance beyond the nearer bound (`excess`), and make that bound the `value`."""
+    over, under = F.col("mean") - F.col("value"), F.col("low") - F.col("mean")
+    excess = F.greatest(over, under)
+    nearer = F.when(over == excess, F.col("value")).otherwise(F.col("low"))
+    return joined.withColumns({"excess": excess, "above": F.col("complete") & (excess > 0), "value": nearer})
+
+
+def _peak() -> list[Column]:
+    """Return the aggregates for the worst mean and its bound."""
+    return [F.max_by("mean", "excess").alias("peak"), F.max_by("value", "excess").alias("value")]
 
 
 def episodes(compared: DataFrame) -> DataFrame:
@@ -76,13 +101,13 @@ def episodes(compared: DataFrame) -> DataFrame:
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
     islands = above.withColumn("island", F.col("ordinal") - F.row_number().over(order))
     runs = islands.groupBy("limit", "station", "island").agg(
-        *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "value", "unit", "consecutive")),
+        *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "unit", "consecutive")),
         F.min_by("year", "ordinal").alias("year"),
         F.min("start").alias("start"),
         F.max("start").alias("last"),
         F.count("mean").alias("periods"),
         F.sum(F.when(F.col("averaging") == "eight_hours", 24).otherwise(F.col("hours"))).alias("hours"),
-        F.max("mean").alias("peak"),
+        *_peak(),
         F.avg("mean").alias("mean"),
     )
     return runs.where(F.col("periods") >= F.col("consecutive")).select(
@@ -109,12 +134,12 @@ def compliance(compared: DataFrame, runs: DataFrame) -> DataFrame:
     `coverage` is the fraction of the year's periods with data, or of its hours for a yearly mean.
     """
     counted = compared.groupBy("limit", "station", "year").agg(
-        *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "value", "unit")),
+        *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "unit")),
         F.first("allowed").alias("allowed"),
         F.first("consecutive").alias("consecutive"),
         F.count("mean").alias("periods"),
         F.count_if(F.col("above")).alias("above"),
-        F.max("mean").alias("peak"),
+        *_peak(),
         F.first("coverage").alias("share"),
         F.first("complete").alias("whole"),
     )
@@ -144,13 +169,19 @@ def compliance(compared: DataFrame, runs: DataFrame) -> DataFrame:
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
     limits = _given(options)
-    compared = compare_with_limits(readings(log, options.columns), limits, options.columns.timezone).cache()
+    found = excursions.readings_with_limits(log, options.columns, limits)
+    compared = compare_with_limits(found, limits, options.columns.timezone).cache()
     runs = episodes(compared)
-    return [
+    tables = [
         FinishedTable(EXCEEDANCES, exceedances(compared)),
         FinishedTable(EPISODES, runs),
         FinishedTable(COMPLIANCE, compliance(compared, runs)),
     ]
+    if any(limit.averaging == "reading" for limit in limits.limits):
+        single = excursions.compare(found, limits).cache()
+        tables.append(FinishedTable(excursions.EXCURSIONS, excursions.excursions(single)))
+        tables.append(FinishedTable(excursions.TIME_IN_RANGE, excursions.time_in_range(single)))
+    return tables
 
 
 def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
@@ -159,16 +190,17 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
     An exceedance is deleted again if a late reading lowers the hour's mean to the limit or below.
     """
     limits = _given(options)
-    hourly = Limits(limits=tuple(each for each in limits.limits if each.averaging == "hour" and each.consecutive == 1))
+    ungrouped = [family[0] for family in limits.families() if not family[0].where]
+    hourly = Limits(limits=tuple(each for each in ungrouped if each.averaging == "hour" and each.consecutive == 1))
     if not hourly.limits:
-        raise ConfigError("limits: none is hourly, and streaming supports only hourly limits")
+        raise ConfigError("limits: none is hourly, and streaming supports only hourly limits without groups")
     wanted = sorted({limit.quantity for limit in hourly.limits})
     found = followed(log, options.columns).where(F.col("quantity").isin(wanted))
     beside = F.broadcast(limits_frame(log.sparkSession, hourly))
     joined = hour_periods(hourly_means(closing(found, "moment", options)), options.columns.timezone).join(
         beside, ["quantity", "averaging"]
     )
-    marked = joined.withColumn("above", F.col("mean") > F.col("value"))
+    marked = _with_excess(joined)
     return [Stream(EXCEEDANCES, marked.select(*_columns(), "above"), apply=_apply)]
 
 

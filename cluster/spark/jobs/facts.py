@@ -13,12 +13,12 @@ from pyspark.sql import functions as F
 
 from cluster.readings.limits import Limits
 from cluster.readings.madrid import QUANTITIES
-from cluster.spark.jobs import delay, exceedances, interest, series, topk
+from cluster.spark.jobs import delay, exceedances, excursions, interest, series, topk
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import COLUMNS, readings
 
 STATIONS_MAX = 500
 EPISODES = 8
+EXCURSIONS = 50
 BUCKETS_S = (1, 5, 10, 60, 600, 3_600, 86_400)
 BUCKETS_MAX = 240
 
@@ -58,6 +58,35 @@ class Episode(msgspec.Struct, frozen=True):
     station: str
     start: datetime
     hours: int
+    peak: float
+    unit: str
+
+
+class TimeInRange(msgspec.Struct, frozen=True):
+    """A station's time within and beyond one limit on single readings; see `excursions.time_in_range`."""
+
+    limit: str
+    station: str
+    excursions: int
+    minutes_within: float
+    minutes_above: float
+    minutes_below: float
+    minutes_without_data: float
+    lowest: float
+    highest: float
+
+    @property
+    def minutes_outside(self) -> float:
+        return self.minutes_above + self.minutes_below
+
+
+class Excursion(msgspec.Struct, frozen=True):
+    """An uninterrupted period in which a station's readings were out of range. `start` is local."""
+
+    start: datetime
+    limit: str
+    station: str
+    minutes: float
     peak: float
     unit: str
 
@@ -129,6 +158,10 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """Latency per bucket of `bucket_s` seconds."""
     phases: list[Phase]
     epochs: list[int]
+    ranges: list[TimeInRange] = []
+    """The longest time out of range comes first."""
+    excursions: list[Excursion] = []
+    """The longest excursions."""
     whole: bool = True
     """Whether this is the final report instead of a preliminary one.
 
@@ -146,7 +179,8 @@ def gather(
         early: Called with preliminary data after about a third of the work.
     """
     zone = options.columns.timezone
-    found = readings(read(COLUMNS), options.columns).persist(StorageLevel.MEMORY_AND_DISK)
+    found = excursions.readings_with_limits(read(exceedances.COLUMNS), options.columns, options.limits)
+    found = found.persist(StorageLevel.MEMORY_AND_DISK)
     per_quantity = found.groupBy("quantity").agg(
         F.count("value"),
         F.date_format(F.from_utc_timestamp(F.min("time"), zone), _ISO),
@@ -190,11 +224,14 @@ def gather(
     timed = read(delay.COLUMNS).select(*delay.COLUMNS).persist(StorageLevel.MEMORY_AND_DISK)
     bucket_s, delays = _delays(timed)
     counted = [tuple(row) for row in interest.sums(read(interest.COLUMNS)).select(*interest.SUM_COLUMNS).collect()]
+    ranges, longest = _excursions(found, options)
     facts = msgspec.structs.replace(
         begun,
         whole=True,
         summary=interest.summary(counted, options),
-        compliance=_compliance(compared, runs),
+        compliance=_compliance(compared, runs) + _range_compliance(ranges, begun),
+        ranges=ranges,
+        excursions=longest,
         episodes=_episodes(runs),
         bucket_s=bucket_s,
         delays=delays,
@@ -216,6 +253,50 @@ def _units(limits: Limits) -> dict[str, str]:
 def _compliance(compared: DataFrame, runs: DataFrame) -> list[Compliance]:
     frame = exceedances.compliance(compared, runs).select(*Compliance.__struct_fields__)
     return [Compliance(*row) for row in frame.orderBy("limit", "station", "year").collect()]
+
+
+def _excursions(found: DataFrame, options: JobOptions) -> tuple[list[TimeInRange], list[Excursion]]:
+    if all(limit.averaging != "reading" for limit in options.limits.limits):
+        return [], []
+    compared = excursions.compare(found, options.limits).cache()
+    ranges = [
+        TimeInRange(*row) for row in excursions.time_in_range(compared).select(*TimeInRange.__struct_fields__).collect()
+    ]
+    local = F.date_format(F.from_utc_timestamp("start", options.columns.timezone), _ISO)
+    runs = excursions.excursions(compared).orderBy(F.desc("minutes"), "start", "limit", "station").limit(EXCURSIONS)
+    rows = runs.select(local, *Excursion.__struct_fields__[1:]).collect()
+    compared.unpersist()
+    ranges.sort(key=lambda one: (-one.minutes_outside, -one.excursions, one.station, one.limit))
+    return ranges, [Excursion(datetime.fromisoformat(start), *rest) for start, *rest in map(tuple, rows)]
+
+
+def _range_compliance(ranges: list[TimeInRange], facts: Facts) -> list[Compliance]:
+    """Return the compliance with the limits on single readings, for the whole period of the report."""
+    limits = {limit.name: limit for limit in facts.limits.limits}
+    found = []
+    for one in ranges:
+        limit = limits[one.limit]
+        peak = max(one.lowest, one.highest, key=limit.excess)
+        bound = min((each for each in limit.bounds if each is not None), key=lambda each: abs(each - peak))
+        found.append(
+            Compliance(
+                limit=limit.name,
+                set=limit.set,
+                quantity=limit.quantity,
+                averaging=limit.averaging,
+                station=one.station,
+                year=facts.last.year if facts.last else 0,
+                exceedances=one.excursions,
+                allowed=0,
+                hours_above=round(one.minutes_outside / 60),
+                peak=peak,
+                value=bound,
+                unit=limit.unit,
+                kept=not one.excursions,
+                complete=True,
+            )
+        )
+    return found
 
 
 def _episodes(runs: DataFrame) -> list[Episode]:

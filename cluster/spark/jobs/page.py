@@ -18,6 +18,7 @@ FIRST = ("no2", "o3", "pm10", "pm25", "so2", "co", "no", "nox", "benzene")
 
 AVERAGINGS = {"hour": "hour", "eight_hours": "8 hours, day's highest", "day": "day", "year": "year"}
 HEAT_MAPS = 4
+RANGES_MAX = 500
 
 AGAIN = '<meta http-equiv="refresh" content="5">'
 MORE = "<p>More results are being computed; this page reloads automatically.</p>"
@@ -30,6 +31,7 @@ def page(facts: Facts, title: str) -> str:
     sections = (
         ("summary", "At a glance", _summary(facts)),
         ("map", "Where limits were exceeded", _maps(facts)),
+        ("range", "Time out of range", _ranges(facts) + _excursions(facts)),
         ("limits", "Limit values", _limits(facts) + _episodes(facts)),
         ("series", "Over time", _series(facts)),
         ("week", "Hour by weekday", _heat_maps(facts)),
@@ -105,6 +107,9 @@ def _summary(facts: Facts) -> str:
         wrong = charts.exceeded(facts.compliance, each)
         assessed = {one.station for one in facts.compliance if one.set == each}
         cards.append((each, f"{len(wrong)} of {len(assessed)}", "stations with a limit exceeded"))
+    if facts.ranges:
+        minutes, count = sum(one.minutes_outside for one in facts.ranges), sum(one.excursions for one in facts.ranges)
+        cards.append(("Minutes out of range", _minutes(minutes), f"in {count:,} excursion{'s' * (count != 1)}"))
     if facts.summary is not None:
         said = facts.summary
         rate = f"{said.publications_per_second:,.0f} a second over {said.seconds:,.0f} s"
@@ -167,18 +172,72 @@ def _station_table(facts: Facts) -> str:
     return table([("", "Station"), ("n", "Readings"), *(("", each) for each in sets)], rows)
 
 
+def _bounds(limit: Limit) -> str:
+    bounds = " to ".join(number(bound, 6) for bound in limit.bounds if bound is not None)
+    return f"{'at least ' if limit.value is None else ''}{bounds} {escape(limit.unit)}"
+
+
+def _minutes(minutes: float) -> str:
+    return "< 0.1" if 0 < minutes < 0.05 else f"{minutes:,.1f}".removesuffix(".0")
+
+
+def _ranges(facts: Facts) -> str:
+    limits = {limit.name: limit for limit in facts.limits.limits if limit.averaging == "reading"}
+    if not limits or not facts.whole:
+        return ""
+    rows = []
+    for one in facts.ranges[:RANGES_MAX]:
+        limit = limits[one.limit]
+        verdict = f'<span class="verdict {"bad" if one.excursions else "good"}">'
+        minutes = (one.minutes_above, one.minutes_below, one.minutes_within, one.minutes_without_data)
+        rows.append(
+            row(
+                ("", f"{escape(limit.name)}: {'at most ' if limit.low is None else ''}{_bounds(limit)}"),
+                ("n", f"{verdict}{escape(_minutes(one.minutes_outside))}</span>"),
+                *(("n", escape(_minutes(each))) for each in minutes),
+                ("n", f"{one.excursions:,}"),
+                *(("n", number(each, 4)) for each in (one.lowest, one.highest)),
+                first=_head(one.station),
+            )
+        )
+    numbers = ("Minutes out of range", "Above", "Below", "Within", "Without data", "Excursions", "Lowest", "Highest")
+    head = [("", "Station"), ("", "Limit"), *(("n", each) for each in numbers)]
+    notes = ["A reading counts until the next one. Longer gaps than the limit's gap_minutes are time without data."]
+    if len(facts.ranges) > RANGES_MAX:
+        notes.append(f"The worst {RANGES_MAX} of {len(facts.ranges):,} rows are shown.")
+    if unused := sorted(limits.keys() - {one.limit for one in facts.ranges}):
+        notes.append(f"These limits applied to no reading of a named station: {', '.join(unused)}.")
+    return f"<p>{escape(' '.join(notes))}</p>{table(head, rows, key='ranges') if rows else ''}"
+
+
+def _excursions(facts: Facts) -> str:
+    rows = [
+        row(
+            ("", escape(one.limit)),
+            ("", f"{one.start:%Y-%m-%d %H:%M:%S}"),
+            ("n", escape(_minutes(one.minutes))),
+            ("n", f"{number(one.peak, 4)} {escape(one.unit)}"),
+            first=_head(one.station),
+        )
+        for one in facts.excursions
+    ]
+    head = [("", "Station"), ("", "Limit"), ("", f"From ({facts.timezone})"), ("n", "Minutes"), ("n", "Worst reading")]
+    return f"<h3>Longest excursions</h3>{table(head, rows, key='excursions')}" if rows else ""
+
+
 def _limits(facts: Facts) -> str:
     found: dict[str, list[Compliance]] = {}
     for one in facts.compliance:
-        found.setdefault(one.limit, []).append(one)
+        if one.averaging != "reading":
+            found.setdefault(one.limit, []).append(one)
     rows = [_limit_row(limit, found[limit.name]) for limit in facts.limits.limits if limit.name in found]
     head = [("", "Limit"), ("", "Mean over"), ("n", "Value"), ("", "Verdict"), ("", "Worst station")]
-    head += [("n", "Times there"), ("n", "Time above there"), ("n", "Highest mean")]
+    head += [("n", "Times there"), ("n", "Time beyond there"), ("n", "Worst mean")]
     return table(head, rows) if rows else ""
 
 
 def _limit_row(limit: Limit, found: Sequence[Compliance]) -> str:
-    worst = max(found, key=lambda one: (one.exceedances, one.peak))
+    worst = max(found, key=lambda one: (one.exceedances, limit.excess(one.peak)))
     broken = {one.station for one in found if not one.kept}
     yearly = limit.averaging == "year"
     if broken:
@@ -191,7 +250,7 @@ def _limit_row(limit: Limit, found: Sequence[Compliance]) -> str:
     above = f"{worst.hours_above:,} h" if worst.hours_above and not yearly else "–"
     return row(
         ("", AVERAGINGS[limit.averaging]),
-        ("n", f"{number(limit.value)} {escape(limit.unit)}"),
+        ("n", _bounds(limit)),
         ("", f'<span class="verdict {kind}">{verdict}</span>'),
         ("", escape(worst.station)),
         ("n", times),
@@ -214,8 +273,8 @@ def _episodes(facts: Facts) -> str:
         )
         for one in facts.episodes
     ]
-    head = [("", "Station"), ("", "Limit"), ("", "From (UTC)"), ("n", "Without a break"), ("n", "Highest mean")]
-    return f"<h3>Longest times above a limit</h3>{table(head, rows, key='episodes')}"
+    head = [("", "Station"), ("", "Limit"), ("", "From (UTC)"), ("n", "Without a break"), ("n", "Worst mean")]
+    return f"<h3>Longest times beyond a limit</h3>{table(head, rows, key='episodes')}"
 
 
 def _series(facts: Facts) -> str:

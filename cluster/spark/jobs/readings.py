@@ -122,13 +122,13 @@ def moment(time: Column, columns: ReadingColumns) -> Column:
     return time - F.expr("INTERVAL 1 MICROSECOND") if columns.stamps == "end" else time
 
 
-def readings(log: DataFrame, columns: ReadingColumns) -> DataFrame:
+def readings(log: DataFrame, columns: ReadingColumns, **more: Column) -> DataFrame:
     """Extract the readings from a batch or streaming log.
 
     The columns are slot, offset, station, quantity, value, lat, lon, time, moment and local. Station, lat and lon may
-    be null.
+    be null. `more` adds columns that are computed from the publication.
     """
-    return _readings(log, columns, event_time(columns).alias("time"))
+    return _readings(log, columns, event_time(columns), more)
 
 
 def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
@@ -140,11 +140,11 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
     counted = log.observe(TIMES, *times_counted(columns))
     own = own_time(columns)
     wrong = F.coalesce(_is_ahead(own, columns), _is_there(columns))
-    found = _readings(counted, columns, event_time(columns).alias("time"), (~wrong).alias("believed"))
+    found = _readings(counted, columns, event_time(columns), {"believed": ~wrong})
     return not_ahead(found, "moment", columns.ahead_s)
 
 
-def _readings(log: DataFrame, columns: ReadingColumns, *times: Column) -> DataFrame:
+def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[str, Column]) -> DataFrame:
     named = F.col("strings")[columns.quantity]
     passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others)
     numeric = F.array_union(F.map_keys("numbers"), F.map_keys("integers"))
@@ -158,7 +158,8 @@ def _readings(log: DataFrame, columns: ReadingColumns, *times: Column) -> DataFr
         text(columns.station).alias("station"),
         number(columns.latitude).alias("lat"),
         number(columns.longitude).alias("lon"),
-        *times,
+        time.alias("time"),
+        *(column.alias(name) for name, column in more.items()),
         *("numbers", "integers"),
         names.alias("names"),
     )
@@ -171,7 +172,7 @@ def _readings(log: DataFrame, columns: ReadingColumns, *times: Column) -> DataFr
     )
     measured = flat.withColumn("value", number(F.col("quantity"))).where(F.col("value").isNotNull())
     first = ("slot", "offset", "station", "quantity", "value", "lat", "lon", "time", "moment", "local")
-    return measured.select(*first, *(name for name in whole.columns if name == "believed"))
+    return measured.select(*first, *more)
 
 
 def not_ahead(frame: DataFrame, time: str, ahead_s: int) -> DataFrame:
