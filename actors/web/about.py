@@ -13,11 +13,11 @@ import msgspec
 from actors.web.portal.query import Area, MapQuery
 from cluster.config import SHIPPED_OUTLINES, WebSettings
 from cluster.errors import ConfigError, FilterError
-from cluster.readings.limits import Limit, load_limits
+from cluster.readings.limits import Limit, Limits, load_limits
 
 OUTLINES = Path(__file__).with_name("page") / "outlines"
 OUTLINE_BYTES_MAX = 8 << 20
-HOURS = {"hour": 1, "eight_hours": 8, "day": 24}
+HOURS = {"reading": 0, "hour": 1, "eight_hours": 8, "day": 24}
 """The averaging periods that the live map supports, in hours."""
 USUAL_ORDER = ("no2", "o3", "pm10", "pm25")
 
@@ -30,7 +30,9 @@ class About:
         listed = load_limits(settings.limits)
         self._units = {limit.quantity: limit.unit for limit in listed.limits}
         usable = [limit for limit in listed.limits if limit.averaging in HOURS and limit.consecutive == 1]
-        self._limits = sorted(usable, key=lambda limit: HOURS[limit.averaging])
+        families = Limits(limits=tuple(usable)).families()
+        self.families = {one[-1].name: one for one in sorted(families, key=lambda one: HOURS[one[0].averaging])}
+        """The limits that a visitor can select (see `Limits.families`), each by the name of its last member."""
         limited = [limit.quantity for limit in usable] or list(self._units)
         usual = [name for name in USUAL_ORDER if name in limited]
         self.quantities = list(dict.fromkeys(settings.quantities or [*usual, *limited]))
@@ -47,6 +49,7 @@ class About:
         return msgspec.json.encode(
             {
                 "title": settings.title,
+                "noun": settings.noun,
                 "timezone": settings.readings.timezone,
                 "tiles": settings.tiles,
                 "credit": settings.credit,
@@ -55,7 +58,7 @@ class About:
                     {
                         "name": name,
                         "unit": self._units.get(name, ""),
-                        "limits": [_described(limit) for limit in self._limits if limit.quantity == name],
+                        "limits": [_described(one) for one in self.families.values() if one[0].quantity == name],
                     }
                     for name in self.quantities
                 ],
@@ -88,8 +91,13 @@ class About:
             raise ConfigError(f"web.readings or web.quantities: {error}") from error
 
 
-def _described(limit: Limit) -> dict[str, object]:
-    return {"name": limit.name, "source": limit.set, "value": limit.value, "hours": HOURS[limit.averaging]}
+def _described(family: list[Limit]) -> dict[str, object]:
+    """Describe a selectable limit. Its own bounds apply outside its groups, and may both be null."""
+    last = family[-1]
+    low, value = (None, None) if last.where else last.bounds
+    groups = [{"name": one.name, "low": one.low, "value": one.value} for one in family if one.where]
+    hours = HOURS[last.averaging]
+    return {"name": last.name, "source": last.set, "low": low, "value": value, "hours": hours, "groups": groups}
 
 
 def _read_outline(path: Path) -> bytes:

@@ -1,19 +1,23 @@
 """`GET /alarms?quantity=no2&limit=200&hours=1[&area=S,W,N,E]`: when stations crossed a limit, newest first.
 
-Crossings are computed from the map's hourly means. Unlike a subscription with `when`, this works for any limit that a
-visitor types, covers the time before the request, and puts no load on the cluster.
+`low` adds a lower bound, and `name` selects a listed limit with its groups instead. Crossings are computed from the
+map's hourly means, or with `hours=0` from the history's single readings. Unlike a subscription with `when`, this works
+for any limit that a visitor types, covers the time before the request, and puts no load on the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 import heapq
+import sqlite3
 
 import msgspec
 from aiohttp import web
 
+from actors.web.about import About
+from actors.web.history import History
 from actors.web.portal.query import Area, MapQuery
-from actors.web.portal.series import Crossing
+from actors.web.portal.series import Bounds, Crossing, StationSeries
 from actors.web.portal.viewers import Portal
 
 ALARMS_MAX = 100
@@ -29,19 +33,23 @@ class _Place(msgspec.Struct):
 
 
 class _AlarmQuery(msgspec.Struct):
-    limit: float
+    limit: float | None = None
+    low: float | None = None
+    name: str | None = None
     hours: int = 1
 
 
 class Alarms:
-    """Handles `GET /alarms`: lists when the live map's stations crossed a pollution limit."""
+    """Handles `GET /alarms`: lists when the live map's stations crossed a limit."""
 
-    def __init__(self, portal: Portal) -> None:
+    def __init__(self, portal: Portal, history: History, about: About) -> None:
+        self._history = history
+        self._families = about.families
         self._portal = portal
         self._slots = asyncio.Semaphore(REQUESTS_MAX)
 
     async def serve(self, request: web.Request) -> web.Response:
-        """Return the limit crossings as `[[time, station, rose above, value], ...]`, or `{"error": ...}`."""
+        """Return the limit crossings as `[[time, station, beyond the limit, value], ...]`, or `{"error": ...}`."""
         try:
             area, query = read_map_query(request, self._portal), self._parse(request)
         except (msgspec.ValidationError, ValueError) as error:
@@ -49,20 +57,46 @@ class Alarms:
         if self._slots.locked():
             return web.json_response({"error": "too many requests for alarms at a time"}, status=503)
         stations = self._portal.city[area.quantity]
+        covered = {
+            name: (series, bounds)
+            for name, series in stations.series.items()
+            if area.covers(series.newest.latitude, series.newest.longitude)
+            and (bounds := self._bounds(query, series)) is not None
+        }
         found: list[Crossing] = []
         async with self._slots:
-            for count, series in enumerate(list(stations.series.values()), 1):
-                if area.covers(series.newest.latitude, series.newest.longitude):
-                    found += series.crossings(query.limit, query.hours, self._portal.needed, stations.clock_s or 0)
-                if count % STATIONS_A_TURN == 0:
-                    await asyncio.sleep(0)
+            if query.hours:
+                for count, (series, bounds) in enumerate(covered.values(), 1):
+                    found += series.crossings(bounds, query.hours, self._portal.needed, stations.clock_s or 0)
+                    if count % STATIONS_A_TURN == 0:
+                        await asyncio.sleep(0)
+            else:
+                by_name = {name: bounds for name, (_, bounds) in covered.items()}
+                try:
+                    stored = await self._history.crossings(area.quantity, by_name, stations.clock_s or 0, ALARMS_MAX)
+                except sqlite3.Error as error:
+                    return web.json_response({"error": f"the history cannot be read: {error}"}, status=503)
+                if stored is None:
+                    return web.json_response({"error": "crossings of single readings need the history"}, status=404)
+                found = stored
         body = msgspec.json.encode(heapq.nlargest(ALARMS_MAX, found))
         return web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})
 
+    def _bounds(self, query: _AlarmQuery, series: StationSeries) -> Bounds | None:
+        """Return the bounds for the group that a station is in now, or None if no limit applies to it."""
+        if query.name is None:
+            return Bounds(query.low, query.limit)
+        applying = (one for one in self._families[query.name] if not one.where or one.name in series.newest.groups)
+        return next((Bounds(*limit.bounds) for limit in applying), None)
+
     def _parse(self, request: web.Request) -> _AlarmQuery:
         query = msgspec.convert(dict(request.query), _AlarmQuery, strict=False)
-        if query.hours not in self._portal.needed:
-            raise ValueError(f"hours is {query.hours}, expected one of {list(self._portal.needed)}")
+        if query.hours and query.hours not in self._portal.needed:
+            raise ValueError(f"hours is {query.hours}, expected one of {[0, *self._portal.needed]}")
+        if query.name is None and query.limit is None and query.low is None:
+            raise ValueError("expected `limit`, `low` or the `name` of a limit")
+        if query.name is not None and query.name not in self._families:
+            raise ValueError(f"the page does not offer the limit {query.name[:100]!r}")
         return query
 
 

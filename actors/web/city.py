@@ -37,18 +37,19 @@ class MapView:
         """The routes whose responses are the same for all users."""
         portal = Portal(settings, about.quantities, about.hours_needed, self._viewers)
         self._history = history_of(site, visitor)
-        self._sockets = VisitorSockets(site, visitor, portal, self._history.recent)
+        self._sockets = VisitorSockets(site, visitor, portal, self._history)
         self._history.filled = self._sockets.feed.history_filled.set
         self._conditions = ConditionAlarms(site, visitor, about.quantities)
         charts = ChartRoutes(self._history, self._waiting)
         self.routes: dict[str, Handler] = {
             **self.constant,
             "/live": self._sockets.serve,
-            "/alarms": Alarms(portal).serve,
+            "/alarms": Alarms(portal, self._history, about).serve,
             "/conditions": self._conditions.serve,
             "/coverage": Coverage(portal, settings.readings, self._sockets.feed.sources).serve,
             "/history": charts.as_json,
             "/history.csv": charts.as_csv,
+            "/track": charts.track,
         }
         """The handlers of GET requests, by path."""
 

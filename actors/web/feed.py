@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Literal
 
 import msgspec
 
+from actors.web.history import History
 from actors.web.portal.picture import Picture
-from actors.web.portal.series import HOUR_S, KEPT_HOURS, Measurement
+from actors.web.portal.series import HOUR_S, KEPT_HOURS
 from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.users import Visitor
@@ -23,7 +24,7 @@ from cluster.client import Client, Notification, Sources
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, KittiwakeError, RefusedError
 from cluster.interest.cards import SourceCard
 from cluster.language import F
-from cluster.readings.reading import Reading, ReadingColumns, readings_of
+from cluster.readings.reading import ReadingColumns
 
 log = logging.getLogger("kittiwake.web")
 
@@ -36,20 +37,18 @@ HISTORY_PATIENCE_S = 1.0
 """How long the map waits for historical readings to load before it shows the result of a new query."""
 
 ClusterState = Literal["connecting", "connected", "unreachable", "refused"]
-Recent = Callable[[str, int], Awaitable[list[Reading]]]
-"""A function of (quantity, seconds) that returns each station's last `seconds` of stored readings, oldest first."""
 
 
 class Feed:
     """Keeps the live map's stations up to date while `run` is running, and calls `changed` after each update."""
 
     def __init__(
-        self, site: Site, visitor: Visitor, portal: Portal, recent: Recent, changed: Callable[[], None]
+        self, site: Site, visitor: Visitor, portal: Portal, history: History, changed: Callable[[], None]
     ) -> None:
         self._visitor = visitor
         self._site = site
         self._portal = portal
-        self._recent = recent
+        self._history = history
         self._changed = changed
         self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
         self._state: ClusterState = "connecting"
@@ -163,7 +162,9 @@ class Feed:
     async def _subscribe(self, client: Client, picture: Picture) -> None:
         """Keep the subscription for one map query open until cancelled."""
         query, columns = picture.query, self._columns
-        text = query.filter(columns.latitude, columns.longitude)
+        text = query.filter(
+            columns.latitude, columns.longitude, states=query.quantity in self._history.extractor.states
+        )
         while True:
             fill = self._filling(query.quantity)
             try:
@@ -194,10 +195,9 @@ class Feed:
 
     def _take(self, notification: Notification) -> None:
         publisher, accepted_s = (notification.publisher, notification.instance), notification.time
-        for reading in readings_of(notification.attributes, self._columns, accepted_s):
-            stations = self._portal.city.get(reading.quantity)
-            if stations is not None and reading.station is not None:
-                stations.take(reading.station, _measurement(reading), publisher, accepted_s)
+        for station, quantity, measurement in self._history.extractor.measurements(notification.attributes, accepted_s):
+            if quantity in self._portal.city:
+                self._portal.city[quantity].take(station, measurement, publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
         """Periodically fill gaps in the map's data from the stored history.
@@ -227,32 +227,11 @@ class Feed:
         return self._fills[quantity]
 
     async def _fill(self, quantity: str) -> None:
-        by_station: dict[str, list[Measurement]] = {}
-        for reading in await self._recent(quantity, KEPT_HOURS * HOUR_S):
-            if reading.station is not None:
-                by_station.setdefault(reading.station, []).append(_measurement(reading))
-        for station, readings in by_station.items():
-            self._portal.city[quantity].fill(station, readings)
+        for station, past in (await self._history.past(quantity, KEPT_HOURS * HOUR_S)).items():
+            self._portal.city[quantity].fill(station, *past)
         self._changed()
 
     def _warn(self, text: str) -> None:
         if text != self._last_warning:
             self._last_warning = text
             log.warning("%s", text)
-
-
-def _measurement(reading: Reading) -> Measurement:
-    """Convert a reading to a Measurement, discarding invalid coordinates.
-
-    The position 0, 0 counts as invalid, because GPS receivers send it when they have no fix.
-    """
-    latitude, longitude = reading.latitude, reading.longitude
-    if (
-        latitude is None
-        or longitude is None
-        or abs(latitude) > 90
-        or abs(longitude) > 180
-        or latitude == longitude == 0
-    ):
-        latitude = longitude = None
-    return Measurement(reading.time_s, reading.value, latitude, longitude)

@@ -9,8 +9,9 @@ import time
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from actors.web.feed import Feed, Recent
+from actors.web.feed import Feed
 from actors.web.guard import visitor_address
+from actors.web.history import History
 from actors.web.portal.viewers import Portal, Viewer
 from actors.web.site import Site
 from actors.web.users import Visitor
@@ -34,11 +35,11 @@ CLOSE_REASON_BYTES = 123
 class VisitorSockets:
     """Serves the live map's WebSocket clients while `run` is running."""
 
-    def __init__(self, site: Site, visitor: Visitor, portal: Portal, recent: Recent) -> None:
+    def __init__(self, site: Site, visitor: Visitor, portal: Portal, history: History) -> None:
         self._site = site
         self._portal = portal
         self._changed = asyncio.Event()
-        self.feed = Feed(site, visitor, portal, recent, self._changed.set)
+        self.feed = Feed(site, visitor, portal, history, self._changed.set)
         self._due: dict[Viewer, asyncio.Event] = {}
 
     async def run(self) -> None:

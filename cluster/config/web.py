@@ -9,6 +9,8 @@ from msgspec import Meta
 from cluster.config.base import Port, Positive, Settings
 from cluster.config.listeners import TlsFiles
 
+_Word = Annotated[str, Meta(min_length=1, max_length=40)]
+
 
 class WebReadings(Settings, frozen=True):
     """The attribute names that the map reads from a publication, and the time zone in which it shows times."""
@@ -47,9 +49,12 @@ class WebSettings(Settings, frozen=True):
     ca: A file with the CA certificates used to verify the cluster's certificate. null trusts the certificate in
     `client_port.tls`.
     title: The page's heading.
+    noun: The page's word for a station, as singular and plural by language, such as `{en: [truck, trucks]}`. A missing
+    language uses the other one's words.
     readings: The attribute names of a reading, and the page's time zone.
     limits: A file of limit values in the format of `limits.yaml`. null uses the bundled file.
-    quantities: The quantities that visitors can select. An empty list offers all that have a limit value.
+    quantities: The quantities that visitors can select. An empty list offers all that have a limit value. A quantity
+    without a limit may also be a boolean or text state.
     outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
     stations, if any.
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.
@@ -86,6 +91,7 @@ class WebSettings(Settings, frozen=True):
     api: bool = False
     login: Literal["none", "optional", "required"] = "optional"
     conditions: Annotated[list[Annotated[str, Meta(min_length=1, max_length=100)]], Meta(max_length=500)] | None = None
+    noun: dict[Literal["en", "es"], Annotated[list[_Word], Meta(min_length=2, max_length=2)]] = {}
 
 
 SHIPPED_OUTLINES = ("madrid", "laro")

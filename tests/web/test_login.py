@@ -20,7 +20,7 @@ from tests.web.test_server import asking, frame_with, refusal, stations_become
 
 STORED = {"output": {"path": "output", "all": True, "segment_age_s": 0.05}}
 MARKUP = "<img src=x onerror=alert(1)>"
-DATA = ("/about", "/live", "/alarms", "/conditions", "/coverage", "/history", "/history.csv")
+DATA = ("/about", "/live", "/alarms", "/conditions", "/coverage", "/history", "/history.csv", "/track")
 
 
 def chart(name, suffix=""):

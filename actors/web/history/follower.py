@@ -15,7 +15,7 @@ import sqlite3
 import time
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -23,13 +23,18 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from actors.web.history.index import HistoryIndex, NewReadings, OutputPosition, prepare, transaction
+from actors.web.history.devices import Past, Track, changes_of, crossings_of, past_of, track_of
+from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
+from actors.web.history.timelines import Report, Timeline
 from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
+from actors.web.portal.extraction import Extractor
+from actors.web.portal.series import Bounds, Crossing
 from actors.web.users import KnownUsers, Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
-from cluster.readings.reading import Reading, ReadingColumns, readings_of
+from cluster.readings.limits import Limits
+from cluster.readings.reading import Reading, ReadingColumns
 from cluster.users.permission import Permission
 from cluster.wire.results import PUBLISHER_PREFIX
 
@@ -65,7 +70,9 @@ _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDic
 class History:
     """The past readings that a visitor may see. The default visitor is `web.user`."""
 
-    def __init__(self, config: Config, quantities: Collection[str], visitor: Visitor | None = None) -> None:
+    def __init__(
+        self, config: Config, quantities: Collection[str], visitor: Visitor | None = None, limits: Limits | None = None
+    ) -> None:
         self.quantities = frozenset(quantities)
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
@@ -74,6 +81,7 @@ class History:
         """Called when the index has caught up after it was filling."""
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
+        self.extractor = Extractor(self._columns, quantities, limits or Limits())
         self._visitor = visitor or Visitor(KnownUsers(config), config.web.user)
         self._prepared: Path | None = None
         self._reader = ThreadPoolExecutor(1, "history")
@@ -97,6 +105,38 @@ class History:
         except sqlite3.Error as error:
             self._warn(f"cannot be read: {error}")
             return []
+
+    async def past(self, quantity: str, seconds: int) -> dict[str, Past]:
+        """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""
+        try:
+            return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX)) or {}
+        except sqlite3.Error as error:
+            self._warn(f"cannot be read: {error}")
+            return {}
+
+    async def changes(self, station: str, quantity: str, days: int, until_ms: int | None = None) -> list[Report]:
+        """Return the changes of a boolean or text state; see `changes_of`. Raises sqlite3.Error."""
+        if quantity not in self.extractor.states:
+            return []
+        return await self._read(lambda index: changes_of(index, station, quantity, days, until_ms)) or []
+
+    async def track(self, station: str, days: int, until_ms: int | None = None) -> Track:
+        """Return a station's positions and states; see `track_of`. Raises sqlite3.Error."""
+        states = self.extractor.states
+        return await self._read(lambda index: track_of(index, station, states, days, until_ms)) or Track([], {})
+
+    async def crossings(
+        self, quantity: str, stations: Mapping[str, Bounds], until_s: float, most: int
+    ) -> list[Crossing] | None:
+        """Return when single readings crossed their bounds, or None if the visitor has no history.
+
+        Raises sqlite3.Error.
+        """
+        if await self._permission() is None:
+            return None
+        return (
+            await self._read(lambda index: crossings_of(index, quantity, stations, round(until_s * 1000), most)) or []
+        )
 
     async def exists(self) -> bool:
         """Return whether an index for the visitor's permission has been started."""
@@ -172,7 +212,7 @@ class History:
         """Index the next rows of each exit point's log, and return whether more remain."""
         if path != self._prepared or not path.exists():
             # Run on the query thread, so that no query sees a file without tables.
-            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self.quantities)
+            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self._indexed())
             self._prepared = path
         positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
         more = False
@@ -184,17 +224,24 @@ class History:
             more |= offsets.stop < there.next
         return more
 
+    def _indexed(self) -> list[str]:
+        """Return the quantities, and a name for the limits' groups, so that a change of either is indexed."""
+        groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
+        return [*self.quantities, *groups]
+
     async def _add(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
         segments = output.segments(slot, offsets.start, offsets.stop)
         position = OutputPosition(offsets.stop, max((one.time_last_us for one in segments), default=0))
         found: defaultdict[tuple[str, str], NewReadings] = defaultdict(NewReadings)
+        reports: defaultdict[Timeline, dict[int, object]] = defaultdict(dict)
+        raw_days = self.config.web.history.raw_days
         async for table in tables_of(output, slot, offsets, _COLUMNS):
-            if _has_number(table, self.quantities):
-                await self._gather(table, permission, found)
+            if _has_attribute(table, self.quantities):
+                await self._gather(table, permission, found, reports)
 
         def save() -> int:
             with transaction(path, writes=True) as index:
-                left_out = index.add(found, self.config.web.history.raw_days)
+                left_out = index.add(found, raw_days) + index.timelines.add(reports, raw_days * DAY_MS)
                 index.advance(slot, position)
             return left_out
 
@@ -202,9 +249,13 @@ class History:
             self._warn("has as many stations as it can hold; further ones have no charts")
 
     async def _gather(
-        self, table: pa.Table, permission: Permission, found: defaultdict[tuple[str, str], NewReadings]
+        self,
+        table: pa.Table,
+        permission: Permission,
+        found: defaultdict[tuple[str, str], NewReadings],
+        reports: defaultdict[Timeline, dict[int, object]],
     ) -> None:
-        """Extract the readings from a table of log rows, and add them to `found`.
+        """Extract the readings from a table of log rows, and add them to `found` and `reports`.
 
         Readings that visitors may not see are skipped.
         """
@@ -217,15 +268,23 @@ class History:
                 continue  # a condition's result, which repeats or aggregates other readings
             if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
                 continue
-            for reading in readings_of(attributes, self._columns, accepted_us / 1e6, published_us / 1e6 or None):
-                station, quantity, value, time_s, latitude, longitude = reading
-                if station is None or quantity not in self.quantities:
+            for station, quantity, one in self.extractor.measurements(
+                attributes, accepted_us / 1e6, published_us / 1e6 or None
+            ):
+                if len(station) > STATION_CHARACTERS or abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
                     continue
-                if len(station) <= STATION_CHARACTERS and abs(value) <= VALUE_MAX and time_s >= EARLIEST_S:
-                    new = found[station, quantity]
-                    new.values[round(time_s * 1000)] = value
-                    if latitude is not None and longitude is not None:
-                        new.place = (latitude, longitude)
+                time_ms, place = round(one.time_s * 1000), (one.latitude, one.longitude)
+                if one.latitude is not None:
+                    reports[Timeline("position", "", station)][time_ms] = place
+                if one.state is not None:
+                    reports[Timeline("state", quantity, station)][time_ms] = one.state
+                    continue
+                if quantity in self.extractor.groups:
+                    reports[Timeline("groups", quantity, station)][time_ms] = one.groups
+                new = found[station, quantity]
+                new.values[time_ms] = one.value
+                if one.latitude is not None:
+                    new.place = place
 
     def _warn(self, text: str) -> None:
         if text != self._warning:
@@ -246,7 +305,7 @@ def _resume_at(output: Log, slot: int, position: OutputPosition | None) -> int:
     return 0 if read_last and all(one.time_first_us > position.accepted_us for one in read_last) else position.next
 
 
-def _has_number(table: pa.Table, names: frozenset[str]) -> bool:
-    """Return whether any row may have a numeric attribute with one of these names, without scanning the rows."""
-    chunks = [*table["numbers"].chunks, *table["integers"].chunks]
+def _has_attribute(table: pa.Table, names: frozenset[str]) -> bool:
+    """Return whether any row may have an attribute with one of these names, without scanning the rows."""
+    chunks = [chunk for kind in ("numbers", "integers", "strings", "flags") for chunk in table[kind].chunks]
     return any(not names.isdisjoint(chunk.keys.unique().to_pylist()) for chunk in chunks)

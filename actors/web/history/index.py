@@ -14,11 +14,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from actors.web.history import timelines
 from cluster.errors import newer_format
 from cluster.readings.reading import Reading
 
-FORMAT: Final = 1
-"""The file format version (SQLite's user_version). A file without one (0) has the same tables."""
+FORMAT: Final = 2
+"""The file format version (SQLite's user_version). Earlier formats lack the tables of `timelines`."""
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 SERIES_MAX = 200_000
@@ -34,6 +35,7 @@ create table if not exists hour (
     series int, time int, n int, low real, sum real, high real, primary key (series, time)) without rowid;
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 create table if not exists quantity (name text primary key);
+{timelines.SCHEMA}
 pragma user_version = {FORMAT};
 commit;
 """
@@ -82,11 +84,12 @@ def hour_end(time_ms: int) -> int:
 def prepare(path: Path, quantities: Collection[str]) -> None:
     """Create the index file if it is missing, and record which measured quantities it covers.
 
-    If a quantity is new, the read positions are reset, so that the whole log is indexed again.
+    If a quantity is new or the format is older, the read positions are reset, so that the whole log is indexed again.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with contextlib.closing(sqlite3.connect(path)) as database, database:
-        _check_format(database, path)
+        if _check_format(database, path) < FORMAT and database.execute("pragma table_info(upto)").fetchall():
+            database.execute("delete from upto")
         database.executescript(_SCHEMA)
         if set(quantities) - {name for (name,) in database.execute("select name from quantity")}:
             database.execute("delete from upto")
@@ -100,16 +103,19 @@ def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True)) as database, database:
         database.execute("pragma synchronous = normal")
         database.execute("begin immediate" if writes else "begin")
-        _check_format(database, path)
+        if _check_format(database, path) < FORMAT:  # not yet upgraded by `prepare`
+            for table in timelines.SCHEMA.split(";")[:2]:
+                database.execute(table.replace("create table", "create temp table"))
         if after_ms is not None:
             _hide_before(database, after_ms)
-        yield HistoryIndex(database)
+        yield HistoryIndex(database, after_ms)
 
 
 def _hide_before(database: sqlite3.Connection, after_ms: int) -> None:
     """Restrict all queries of a connection to later data, by temporary views that shadow the tables."""
     edge_ms = hour_end(after_ms)
     database.execute(f"create temp view reading as select * from main.reading where time > {after_ms:d}")
+    database.execute(f"create temp view if not exists report as select * from main.report where time > {after_ms:d}")
     database.execute(
         f"create temp view hour as select * from main.hour where time > {edge_ms:d} union all "
         f"select series, {edge_ms:d}, count(*), min(value), total(value), max(value) from main.reading "
@@ -117,18 +123,25 @@ def _hide_before(database: sqlite3.Connection, after_ms: int) -> None:
     )
 
 
-def _check_format(database: sqlite3.Connection, path: Path) -> None:
+def _check_format(database: sqlite3.Connection, path: Path) -> int:
     (found,) = database.execute("pragma user_version").fetchone()
     if found > FORMAT:
         raise sqlite3.Error(f"{path}: {newer_format(found, FORMAT)}")
+    return int(found)
 
 
 class HistoryIndex:
     """Queries and updates on an open index. A time range excludes `after_ms` and includes `until_ms`."""
 
-    def __init__(self, database: sqlite3.Connection) -> None:
+    def __init__(self, database: sqlite3.Connection, after_ms: int | None = None) -> None:
+        self.timelines = timelines.Timelines(database)
+        self._after_ms = after_ms
         self._execute = database.execute
         self._execute_many = database.executemany
+
+    def hides(self, time_ms: int) -> bool:
+        """Return whether this time is earlier than the visitor may see."""
+        return self._after_ms is not None and time_ms <= self._after_ms
 
     def positions(self) -> dict[int, OutputPosition]:
         return {slot: OutputPosition(*rest) for slot, *rest in self._execute("select * from upto")}
@@ -170,6 +183,16 @@ class HistoryIndex:
 
     def newest_ms(self, series: int) -> int:
         return self._integer("select max(time) from reading where series = ?", series) or 0
+
+    def last_times(self, station: str, quantity: str, count: int) -> list[int]:
+        statement = "select time from reading where series = ? order by time desc limit ?"
+        return [time_ms for (time_ms,) in self._execute(statement, (self.series(station, quantity), count))]
+
+    def value_at(self, series: int, time_ms: int) -> float | None:
+        """Return the value of the last reading up to a time."""
+        statement = "select value from reading where series = ? and time <= ? order by time desc limit 1"
+        row = self._execute(statement, (series, time_ms)).fetchone()
+        return None if row is None else float(row[0])
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
         """Return whether a time range can be served from raw readings.

@@ -1,10 +1,12 @@
-"""`GET /history` and `GET /history.csv`: a station's readings of one quantity, as JSON or CSV."""
+"""`GET /history` and `GET /history.csv`: a station's readings of one quantity. `GET /track`: its way and its states."""
 
 from __future__ import annotations
 
+import contextlib
 import sqlite3
 from collections import Counter
-from typing import Annotated
+from collections.abc import AsyncIterator
+from typing import Annotated, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -14,6 +16,7 @@ from actors.web.guard import visitor_address
 from actors.web.history.follower import EARLIEST_S, STATION_CHARACTERS, History
 from actors.web.history.sheet import attachment, csv_of
 from actors.web.history.thinning import DAYS_MAX, Chart
+from actors.web.history.timelines import Report
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.readings.limits import load_limits
@@ -22,13 +25,23 @@ WAITING_MAX, WAITING_PER_ADDRESS = 200, 20
 """Maximum requests waiting for the index, in total and per address. Further requests get status 503."""
 
 
-class ChartRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class TrackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The query parameters of a history request. `until` is in Unix seconds; None means the newest reading."""
 
     station: Annotated[str, Meta(max_length=STATION_CHARACTERS)]
-    quantity: str
     days: Annotated[int, Meta(ge=1, le=DAYS_MAX)] = 7
     until: Annotated[float, Meta(ge=EARLIEST_S, le=1e11)] | None = None
+
+    @property
+    def until_ms(self) -> int | None:
+        return None if self.until is None else round(self.until * 1000)
+
+
+class ChartRequest(TrackRequest, frozen=True, kw_only=True):
+    quantity: str
+
+
+R = TypeVar("R", bound=TrackRequest)
 
 
 def history_of(site: Site, visitor: Visitor) -> History:
@@ -36,8 +49,8 @@ def history_of(site: Site, visitor: Visitor) -> History:
     config = site.config
     if not site.local:  # without the users file, we cannot know what visitors may see
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
-    quantities = config.web.quantities or [limit.quantity for limit in load_limits(config.web.limits).limits]
-    return History(config, quantities, visitor)
+    limits = load_limits(config.web.limits)
+    return History(config, config.web.quantities or [limit.quantity for limit in limits.limits], visitor, limits)
 
 
 class ChartRoutes:
@@ -49,7 +62,7 @@ class ChartRoutes:
         self._waiting = waiting
 
     async def as_json(self, request: web.Request) -> web.Response:
-        _, (step_s, points) = await self._chart(request)
+        _, (step_s, points), changes = await self._chart(request)
         document = {
             "step": step_s,
             "times": [point.time_ms / 1000 for point in points],
@@ -59,23 +72,41 @@ class ChartRoutes:
             "complete": self._config.output.all,
             "filling": self._history.filling,
         }
+        if changes:
+            document["changes"] = _in_seconds(changes)
         return _response(msgspec.json.encode(document), "application/json")
 
     async def as_csv(self, request: web.Request) -> web.Response:
-        asked, chart = await self._chart(request)
-        response = _response(csv_of(chart, asked.station, asked.quantity, self._history.zone), "text/csv")
+        asked, chart, changes = await self._chart(request)
+        response = _response(csv_of(chart, asked.station, asked.quantity, self._history.zone, changes), "text/csv")
         response.headers["Content-Disposition"] = attachment(asked.station, asked.quantity, asked.days)
         return response
 
-    async def _chart(self, request: web.Request) -> tuple[ChartRequest, Chart]:
+    async def track(self, request: web.Request) -> web.Response:
+        async with self._admitted(request, TrackRequest) as asked:
+            positions, states = await self._history.track(asked.station, asked.days, asked.until_ms)
+        document = {
+            "positions": [(time_ms / 1000, *place) for time_ms, place in positions],
+            "states": [(name, _in_seconds(changes)) for name, changes in states.items()],
+        }
+        return _response(msgspec.json.encode(document), "application/json")
+
+    async def _chart(self, request: web.Request) -> tuple[ChartRequest, Chart, list[Report]]:
+        async with self._admitted(request, ChartRequest) as asked:
+            query = asked.station, asked.quantity, asked.days, asked.until_ms
+            return asked, await self._history.chart(*query), await self._history.changes(*query)
+
+    @contextlib.asynccontextmanager
+    async def _admitted(self, request: web.Request, kind: type[R]) -> AsyncIterator[R]:
+        """Parse a request, and count it as waiting. Raises the HTTP error for a request that cannot be answered."""
         try:
-            asked = msgspec.convert(dict(request.query), ChartRequest, strict=False)
+            asked = msgspec.convert(dict(request.query), kind, strict=False)
             asked.station.encode()
         except (msgspec.ValidationError, UnicodeError) as error:
             raise _refusal(web.HTTPBadRequest, str(error).replace("$.", "")) from error
         if self._config.output.path is None:
             raise _refusal(web.HTTPNotFound, "this page has no history: it has no matched output (output.path)")
-        if asked.quantity not in self._history.quantities:
+        if isinstance(asked, ChartRequest) and asked.quantity not in self._history.quantities:
             offered = ", ".join(sorted(self._history.quantities))
             raise _refusal(web.HTTPNotFound, f"quantity is {asked.quantity[:100]!r}; expected one of {offered}")
         if await self._history.past_s() == 0:
@@ -85,12 +116,15 @@ class ChartRoutes:
             raise _refusal(web.HTTPServiceUnavailable, "too many requests wait for the history; try again in a second")
         self._waiting[address] += 1
         try:
-            until_ms = None if asked.until is None else round(asked.until * 1000)
-            return asked, await self._history.chart(asked.station, asked.quantity, asked.days, until_ms)
+            yield asked
         except sqlite3.Error as error:
             raise _refusal(web.HTTPServiceUnavailable, f"the history cannot be read: {error}") from error
         finally:
             self._waiting -= Counter([address])
+
+
+def _in_seconds(changes: list[Report]) -> list[tuple[float, object]]:
+    return [(time_ms / 1000, value) for time_ms, value in changes]
 
 
 def _response(body: bytes, content_type: str) -> web.Response:

@@ -6,10 +6,13 @@ import csv
 import io
 import re
 import unicodedata
+from collections.abc import Sequence
 from datetime import datetime, tzinfo
 from urllib.parse import quote
 
 from actors.web.history.thinning import Chart
+from actors.web.history.timelines import Report
+from cluster.readings.limits import label_of
 
 PERIODS = {0: "reading", 3_600: "hour", 86_400: "day"}
 NAME_CHARACTERS = 24
@@ -20,8 +23,8 @@ _FORMULA = re.compile(r"""(^|[;,])(?=[\s"]*[-=+@－＝＋＠])""")
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 
 
-def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo) -> bytes:
-    """Return the chart as UTF-8 CSV, with a byte order mark so that Excel detects the encoding."""
+def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo, changes: Sequence[Report] = ()) -> bytes:
+    """Return the chart and a state's changes as UTF-8 CSV, with the byte order mark that Excel needs."""
     text = io.StringIO()
     writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
     writer.writerow(["station", "quantity", "time", "period", "value", "low", "high"])
@@ -29,6 +32,9 @@ def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo) -> bytes:
     for time_ms, *values in chart.points:
         time = datetime.fromtimestamp(time_ms / 1000, zone).isoformat()
         writer.writerow([*names, time, PERIODS[chart.step_s], *values])
+    for time_ms, state in changes:
+        time = datetime.fromtimestamp(time_ms / 1000, zone).isoformat()
+        writer.writerow([*names, time, "change", text_cell(label_of(state) or ""), "", ""])
     return text.getvalue().encode("utf-8-sig")
 
 

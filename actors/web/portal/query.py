@@ -58,7 +58,10 @@ class MapQuery(NamedTuple):
         """Return whether a station at this position is inside the query's area."""
         return self.area is None or self.area.contains(latitude, longitude)
 
-    def filter(self, latitude: str, longitude: str) -> str:
-        """Return the subscription filter, given the names of the latitude and longitude attributes."""
-        measured = F[self.quantity].is_number()
+    def filter(self, latitude: str, longitude: str, *, states: bool = False) -> str:
+        """Return the subscription filter, given the names of the latitude and longitude attributes.
+
+        With `states`, the quantity may also be a boolean or text.
+        """
+        measured = F[self.quantity].exists() if states else F[self.quantity].is_number()
         return str(measured if self.area is None else measured & F.within(latitude, longitude, *self.area))

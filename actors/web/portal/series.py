@@ -13,7 +13,8 @@ A running mean is the mean of hourly means, as in Directive 2008/50/EC, annex XI
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
@@ -29,6 +30,9 @@ This covers ALARM_HOURS, plus the 24 hours needed to compute a daily mean at the
 RESTART_S = 3 * HOUR_S
 """A backward jump in a station's timestamps of this size resets its data, if the publisher has changed too."""
 
+RECENT_TIMES = 9
+"""The number of latest readings from which a station's current reporting interval is taken."""
+
 HoursNeeded = Mapping[int, int]
 """For each averaging period in hours, the minimum number of hours that must have data."""
 
@@ -40,6 +44,21 @@ class Measurement(NamedTuple):
     value: float
     latitude: float | None
     longitude: float | None
+    state: bool | str | None = None
+    """A boolean or text state, which takes the place of `value`."""
+    groups: tuple[str, ...] = ()
+    """The names of the limits with `where` that the publication matches."""
+
+
+class Bounds(NamedTuple):
+    """A range of permitted values, including its ends. None leaves an end open."""
+
+    low: float | None
+    high: float | None
+
+    def side(self, value: float) -> int:
+        """Return 1 for a value above the range, -1 for one below it, and 0 for one within it."""
+        return (self.high is not None and value > self.high) - (self.low is not None and value < self.low)
 
 
 class StationRow(NamedTuple):
@@ -50,14 +69,15 @@ class StationRow(NamedTuple):
     longitude: float | None
     time_s: float
     interval_s: int
-    """The average time between readings."""
-    value: float
+    """The average time between readings, or the longest recent one if the station now reports more often."""
+    value: float | bool | str
     mean_8_hours: float | None
     mean_24_hours: float | None
+    groups: tuple[str, ...] = ()
 
 
 class Crossing(NamedTuple):
-    """The hour in which a station's mean rose above a limit (`entered`), or fell back to or below it.
+    """The hour in which a station's reading or mean went beyond a limit (`entered`), or returned within it.
 
     `time_s` is the end of that hour, even if the hour is still running.
     """
@@ -80,7 +100,7 @@ class _Hour(msgspec.Struct, gc=False):
 class StationSeries:
     """The last KEPT_HOURS hours of one quantity at one station."""
 
-    __slots__ = ("_accepted_s", "_hours", "name", "newest", "publisher")
+    __slots__ = ("_accepted_s", "_hours", "_times_s", "name", "newest", "publisher")
 
     def __init__(self, name: str, first: Measurement) -> None:
         self.name = name
@@ -93,6 +113,7 @@ class StationSeries:
         """
         self._accepted_s = 0.0
         self._hours: dict[int, _Hour] = {}
+        self._times_s = [first.time_s]
         _add(self._hours, first)
 
     def take(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
@@ -104,19 +125,22 @@ class StationSeries:
                 return  # a retained publication from before the series restarted
             if behind_s > 0 and came_later:
                 self._hours.clear()
+                self._times_s.clear()
                 behind_s = -math.inf
-        if behind_s == 0 and came_later:
+        if behind_s == 0 and came_later and reading.state is None and self.newest.state is None:
             self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value
         if behind_s < 0 or (behind_s == 0 and came_later):
             self.newest, self.publisher, self._accepted_s = reading, publisher, accepted_s
         _add(self._hours, reading)
+        self._note_times([reading.time_s])
         if len(self._hours) > KEPT_HOURS + 8:
             self._drop_old_hours()
 
-    def fill(self, readings: Sequence[Measurement]) -> None:
+    def fill(self, readings: Sequence[Measurement], times_s: Iterable[float] = ()) -> None:
         """Merge historical readings, given oldest first, into the series.
 
-        For each hour, either the historical or the live data is kept, whichever has more readings.
+        For each hour, either the historical or the live data is kept, whichever has more readings. `times_s` are the
+        times of the last single readings, which `readings` may have replaced by means.
         """
         if self.publisher is None and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
@@ -129,26 +153,30 @@ class StationSeries:
         for number, hour in stored.items():
             if number not in self._hours or hour.count > self._hours[number].count:
                 self._hours[number] = hour
+        self._note_times(time_s for time_s in times_s if time_s <= self.newest.time_s)
         self._drop_old_hours()
 
     def row(self, needed: HoursNeeded) -> StationRow:
-        time_s, value, latitude, longitude = self.newest
+        time_s, value, latitude, longitude, state, groups = self.newest
         last = _hour_of(time_s)
         means = self._mean(last, 8, needed), self._mean(last, 24, needed)
-        return StationRow(self.name, latitude, longitude, time_s, self._interval_s(), value, *means)
+        shown = value if state is None else state
+        return StationRow(self.name, latitude, longitude, time_s, self._interval_s(), shown, *means, groups)
 
-    def crossings(self, limit: float, hours: int, needed: HoursNeeded, until_s: float) -> Iterator[Crossing]:
-        """Yield each time that the station's running mean crossed `limit`, oldest first.
+    def crossings(self, bounds: Bounds, hours: int, needed: HoursNeeded, until_s: float) -> Iterator[Crossing]:
+        """Yield each time that the station's running mean crossed one of the bounds, oldest first.
 
         The mean is taken over `hours` hours. Only the ALARM_HOURS before `until_s` are searched.
+        A crossing's time is the end of its hour.
         """
         last = _hour_of(until_s)
-        was_above = None
+        was = None
         for number in range(last - ALARM_HOURS, last + 1):
             if number in self._hours and (mean := self._mean(number, hours, needed)) is not None:
-                if was_above is not None and was_above != (mean > limit):
-                    yield Crossing(number * HOUR_S, self.name, mean > limit, mean)
-                was_above = mean > limit
+                side = bounds.side(mean)
+                if was is not None and side != was:
+                    yield Crossing(number * HOUR_S, self.name, side != 0, mean)
+                was = side
 
     def _mean(self, last: int, hours: int, needed: HoursNeeded) -> float | None:
         found = filter(None, map(self._hours.get, range(last - hours + 1, last + 1)))
@@ -158,7 +186,13 @@ class StationSeries:
     def _interval_s(self) -> int:
         hours = [hour for number, hour in self._hours.items() if number > _hour_of(self.newest.time_s) - KEPT_HOURS]
         gaps = sum(hour.count for hour in hours) - 1
-        return math.ceil((self.newest.time_s - min(hour.first_s for hour in hours)) / gaps) if gaps else HOUR_S
+        average_s = (self.newest.time_s - min(hour.first_s for hour in hours)) / gaps if gaps > 0 else math.inf
+        recent = [later - earlier for earlier, later in pairwise(self._times_s)]
+        interval_s = min(average_s, max(recent)) if len(self._times_s) == RECENT_TIMES else average_s
+        return HOUR_S if interval_s == math.inf else math.ceil(interval_s)
+
+    def _note_times(self, times_s: Iterable[float]) -> None:
+        self._times_s = sorted({*self._times_s, *times_s})[-RECENT_TIMES:]
 
     def _drop_old_hours(self) -> None:
         oldest = _hour_of(self.newest.time_s) - KEPT_HOURS
@@ -172,8 +206,10 @@ def _hour_of(time_s: float) -> int:
 def _add(hours: dict[int, _Hour], reading: Measurement) -> None:
     """Add a reading to the aggregate of its hour.
 
-    A reading between that hour's first and last timestamp is skipped as a duplicate.
+    A reading between that hour's first and last timestamp is skipped as a duplicate. A state has no mean.
     """
+    if reading.state is not None:
+        return
     time_s = reading.time_s
     hour = hours.get(number := _hour_of(time_s))
     if hour is None:

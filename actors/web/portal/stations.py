@@ -37,11 +37,11 @@ class Stations:
             if series.newest is reading:
                 self._clock.take(series, accepted_s, started_again=reading.time_s < before_s)
 
-    def fill(self, name: str, readings: Sequence[Measurement]) -> None:
-        """Merge a station's readings from the history, oldest first."""
+    def fill(self, name: str, readings: Sequence[Measurement], times_s: Sequence[float] = ()) -> None:
+        """Merge a station's readings from the history, oldest first; see `StationSeries.fill`."""
         series = self._touch(name, readings[-1])
         if series is not None:
-            series.fill(readings)
+            series.fill(readings, times_s)
 
     def clear(self) -> None:
         self.series.clear()

@@ -1,7 +1,8 @@
 // Stores the visitor's choices in the URL, so that a link reproduces the view.
 /** @import { About, Area, Choices } from "./types" */
 
-export const MEANS_HOURS = [1, 8, 24];
+/** 0 stands for single readings. */
+export const MEANS_HOURS = [0, 1, 8, 24];
 export const SPANS_DAYS = [1, 7, 31, 365];
 
 /**
@@ -15,7 +16,8 @@ export function readChoices({ quantities }) {
     quantity: (quantities.find(({ name }) => name === query.get("quantity")) ?? quantities[0]).name,
     area: parseArea(query.get("area") ?? ""),
     limit: query.get("limit"),
-    hours: MEANS_HOURS.find((hours) => hours === Number(query.get("hours"))) ?? 1,
+    hours: MEANS_HOURS.find((hours) => `${hours}` === query.get("hours")) ?? null,
+    find: query.get("find"),
     station: query.get("station"),
     days: SPANS_DAYS.find((days) => days === Number(query.get("days"))) ?? 7,
     alarms: query.has("alarms"),
@@ -30,8 +32,8 @@ export function readChoices({ quantities }) {
  * @param {Choices} choices
  */
 export function addressOf(choices) {
-  const { hours, days } = choices;
-  const parts = Object.entries({ ...choices, hours: hours !== 1 && hours, days: days !== 7 && days })
+  const { days } = choices;
+  const parts = Object.entries({ ...choices, days: days !== 7 && days })
     .filter(([, value]) => value !== null && value !== false)
     .map(([key, value]) => (value === true ? key : `${key}=${encodeURIComponent(String(value))}`));
   return `?${parts.join("&").replaceAll("%2C", ",")}`;

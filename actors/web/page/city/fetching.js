@@ -25,6 +25,8 @@ export class Refreshed {
   /** @type {any} The last response for the current URL; null before the first. */
   document = null;
   failed = false;
+  /** The HTTP status of the last response; 0 if there was none. */
+  status = 0;
   #subject = "";
   /** @type {unknown} */
   #version = null;
@@ -46,10 +48,10 @@ export class Refreshed {
     if (subject !== this.#subject) [this.document, this.failed] = [null, false];
     else if (this.#resting || (version === this.#version && !this.failed)) return;
     [this.#subject, this.#version, this.#resting] = [subject, version, true];
-    const document = await fetch(subject + suffix, { signal: AbortSignal.timeout(TIMEOUT_MS) })
-      .then((response) => (response.ok ? response.json() : null))
-      .catch(() => null);
+    const response = await fetch(subject + suffix, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
+    const document = response?.ok ? await response.json().catch(() => null) : null;
     if (subject !== this.#subject) return;
+    this.status = response?.status ?? 0;
     this.document = document ?? this.document;
     this.failed = document === null;
     redraw();

@@ -1,7 +1,9 @@
 // The station list, worst first. It makes the map's content accessible to keyboards and screen readers.
 import { html } from "../vendor/lit-html.js";
-import { classOf, isAbove } from "./levels.js";
-import { ageText, rounded, say } from "./words.js";
+import { classOf, excess, isBeyond, isProportional } from "./levels.js";
+import { matching, searchField } from "./search.js";
+import { isCeiling } from "./summary.js";
+import { ageText, markText, say } from "./words.js";
 /** @import { Choose, Mark, Scene } from "./types" */
 
 const PAGE = 100;
@@ -13,10 +15,12 @@ let places = new Map();
 
 /**
  * @param {Scene} scene
+ * @param {string | null} find
  * @param {Choose} choose
  */
-export function stationList(scene, choose) {
-  const marks = [...scene.marks];
+export function stationList(scene, find, choose) {
+  const found = matching(scene.marks, find);
+  const marks = [...found];
   // Freeze the order while the list is hovered or focused, so that a click opens the intended station.
   const pointed = matchMedia("(hover: hover)").matches && document.querySelector(".stations:hover");
   if (pointed || document.querySelector(".stations :focus-visible")) {
@@ -27,7 +31,8 @@ export function stationList(scene, choose) {
     length += PAGE;
     choose({});
   };
-  return html`<ol class="stations">
+  return html`${searchField(find, found, choose)}
+    <ol class="stations">
       ${marks.slice(0, length).map(
         (mark) => html`<li>
           <button class="row" value=${mark.name} @click=${() => choose({ station: mark.name })}>${row(mark, scene)}</button>
@@ -42,7 +47,7 @@ export function stationList(scene, choose) {
  * @param {Scene} scene
  */
 export function worstStations(scene) {
-  return html`<h3 class="eyebrow">${say("worst")}</h3>
+  return html`<h3 class="eyebrow">${say(scene.states ? "stations" : !scene.limit || isCeiling(scene.limit) ? "worst" : "worst.range")}</h3>
     <ol class="stations">
       ${scene.marks.slice(0, WALL_STATIONS).map((mark) => html`<li class="row">${row(mark, scene)}</li>`)}
     </ol>`;
@@ -52,16 +57,17 @@ export function worstStations(scene) {
  * @param {Mark} mark
  * @param {Scene} scene
  */
-function row(mark, { limit, quantity, now, marks }) {
-  // The limit is in the middle of the bar. Without one, the highest value fills it.
-  const whole = limit ? 2 * limit.value : marks[0].value || 1;
-  const percent = 100 * Math.min(1, Math.max(0, (mark.value ?? 0) / whole));
+function row(mark, { quantity, now, marks }) {
+  const { limit, value, state } = mark;
+  // The nearer bound is in the middle of the bar. Without a limit, the highest value fills it.
+  const share = limit && value !== null ? 0.5 + excess(value, limit) / (isProportional(limit) ? 2 : 3) : (value ?? 0) / (marks[0].value || 1);
   const bar = html`<span class="bar ${limit ? "limited" : ""}">
-    <span class=${classOf(mark)} .style=${`width: ${percent}%`}></span>
+    <span class=${classOf(mark)} .style=${`width: ${100 * Math.min(1, Math.max(0, share))}%`}></span>
   </span>`;
-  const remark = mark.old ? ageText(now - mark.time) : mark.value === null ? say("no-mean") : "";
+  const remark = mark.old ? ageText(now - mark.time) : (value ?? state) === null ? say("no-mean") : "";
+  const side = (value ?? 0) < (limit?.low ?? -Infinity) ? "below" : "above";
   return html`<bdi class="cut">${mark.name}</bdi>
-    ${remark ? html`<span class="muted cut">${remark}</span>` : bar}
-    <span class="pill ${classOf(mark)}">${rounded(mark.value, limit?.value)}</span>
-    <span class="spoken">${quantity.unit} ${isAbove(mark) ? say("above") : ""}</span>`;
+    ${remark || state !== null ? html`<span class="muted cut">${remark}</span>` : bar}
+    <span class="pill ${classOf(mark)}">${markText(mark)}</span>
+    <span class="spoken">${quantity.unit} ${isBeyond(mark) ? say(side) : ""}</span>`;
 }

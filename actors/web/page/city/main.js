@@ -21,7 +21,7 @@ const about = await fetchPatiently("about");
 let choices = readChoices(about);
 let ready = false;
 const live = new Live(choices, draw);
-await loadWords(about.timezone);
+await loadWords(about.timezone, about.noun);
 
 /** @type {Picture | null} The picture at which the visitor has paused. */
 let paused = null;
@@ -91,9 +91,10 @@ function draw() {
   limits.set(chosen, chosenLimit(chosen, choices));
   const wallClock = live.status && live.lostSince === null ? live.status.now : Date.now() / 1000;
   const scene = sceneOf(picture, quantity, limits.get(quantity) ?? null, wallClock);
-  const title = about.title ?? (map.outline.name ? say("title.of", { city: map.outline.name }) : say("title"));
+  const ofAir = map.outline.name ? say("title.of", { city: map.outline.name }) : say("title");
+  const title = about.title ?? (Object.keys(about.noun).length ? say("title.noun") : ofAir);
   document.title = `${nameOf(quantity.name)} · ${title}`;
-  map.draw(scene, choices.station);
+  map.draw(scene, choices);
   const layer = choices.sources ? screens.coverage : undefined;
   const coverage = layer && picture ? layer.followCoverage(picture.question, draw) : null;
   map.drawCoverage(coverage);
@@ -102,7 +103,7 @@ function draw() {
   render(
     html`${header(title, scene, live, choices, { paused: paused !== null, toggle: togglePause })}
       <main data-quantity=${quantity.name} data-area=${picture?.question.area?.join() ?? ""}>
-        ${choices.wall ? "" : controls(about.quantities, chosen, choices, choose, () => map.area)}
+        ${choices.wall ? "" : controls(about.quantities, chosen, choices, choose, () => map.area, scene.states)}
         ${summary(scene)}
         <section class="map card" aria-label=${say("map")}>
           ${mapElement}
@@ -117,6 +118,8 @@ function draw() {
       </main>`,
     document.body,
   );
+  const selected = scene.marks.find(({ name }) => name === choices.station);
+  map.drawTrack((choices.station !== null && screens.station?.positions()) || [], selected);
   moveFocus();
 }
 
@@ -127,7 +130,7 @@ function details(scene) {
   if (station !== null && screens.station) return screens.station.stationPanel(scene, station, days, choose, draw);
   return html`${tabs(say("list"), [[false, say("stations")], [true, say("alarms")]], alarms, (alarms) => choose({ alarms }))}
     ${live.status?.demo?.delivered && !screens.station ? html`<p class="muted">${say("demo.hint")}</p>` : ""}
-    ${alarms ? screens.conditions?.conditionAlarms(screens.alarms?.alarmList(scene, draw), choose, draw) : stationList(scene, choose)}`;
+    ${alarms ? screens.conditions?.conditionAlarms(screens.alarms?.alarmList(scene, draw), choose, draw) : stationList(scene, choices.find, choose)}`;
 }
 
 /**

@@ -1,15 +1,31 @@
 // The map; the only file that uses Leaflet. Leaflet treats strings as HTML, so always pass it elements.
 import { fetchPatiently } from "./fetching.js";
-import { classOf, covers } from "./levels.js";
-import { rounded, say, timeText } from "./words.js";
-/** @import { About, Area, Coverage, Mark, Scene } from "./types" */
+import { classOf, covers, isBeyond } from "./levels.js";
+import { matching } from "./search.js";
+import { Trails } from "./trails.js";
+import { markText, say, timeText } from "./words.js";
+/** @import { About, Area, Coverage, Mark, Place, Scene } from "./types" */
 
 const L = window.L;
 /** Maximum number of markers. If more stations are in view, the worst are drawn. */
 export const MARKS_MAX = 400;
 /** Overlapping markers are spread apart only if there are at most this many. */
 const SPREAD_MAX = 100;
+/** Markers show their names if there are at most this many in view. */
+const NAMED_MAX = 60;
 const FEATURE_KINDS = ["land", "around", "water", "river", "park", "road", "street"];
+
+/** A background of lines, each crossing labelled with its coordinates. */
+class Grid extends L.GridLayer {
+  /** @param {L.Coords} tile */
+  createTile(tile) {
+    const { lat, lng } = this._map.unproject(tile.scaleBy(this.getTileSize()), tile.z).wrap();
+    const digits = Math.ceil(tile.z / 4);
+    const element = Object.assign(document.createElement("div"), { className: "cell" });
+    element.dataset.corner = `${lat.toFixed(digits)}°, ${lng.toFixed(digits)}°`;
+    return element;
+  }
+}
 
 export class CityMap {
   /** The `city` and `credit` fields of the outline file. */
@@ -27,6 +43,15 @@ export class CityMap {
   #hasOutline = false;
   #layout = "";
   #coverage = { text: "null", layer: L.layerGroup() };
+  #trails = new Trails();
+  #lines = {
+    trails: L.polyline(/** @type {Place[][]} */ ([]), { className: "trail", pane: "coverage", interactive: false }),
+    track: L.polyline([], { className: "track", pane: "coverage", interactive: false }),
+  };
+  /** @type {string | null} The selected station, once it has been brought into view. */
+  #revealed = null;
+  /** @type {L.Layer[]} The grid of coordinates, which is the background until there is an outline. */
+  #grid = [];
   #map;
   #about;
   #on;
@@ -56,6 +81,8 @@ export class CityMap {
     map.createPane("coverage").style.zIndex = "450"; // above the outline, below the stations
     this.#coverage.layer.addTo(map);
     if (about.tiles) L.tileLayer(about.tiles).addTo(map);
+    else this.#grid = [new Grid().addTo(map)];
+    for (const line of Object.values(this.#lines)) line.addTo(map);
     map.on("moveend", () => {
       if (this.#fitting) return;
       this.#automatic = false;
@@ -87,9 +114,11 @@ export class CityMap {
 
   /**
    * @param {Scene} scene
-   * @param {string | null} selected
+   * @param {Pick<import("./types").Choices, "station" | "find">} choices
    */
-  draw({ picture, marks, limit }, selected) {
+  draw({ picture, marks }, { station: selected, find }) {
+    this.#trails.update(marks);
+    const found = find ? new Set(matching(marks, find).map(({ name }) => name)) : null;
     /** @type {{ name: string, place: [number, number], mark?: Mark }[]} */
     const stations = marks.flatMap((mark) => (mark.place ? [{ name: mark.name, place: mark.place, mark }] : []));
     for (const [name, latitude, longitude] of picture?.others ?? []) {
@@ -99,20 +128,38 @@ export class CityMap {
     }
     if (picture?.question.area) this.#automatic = false;
     this.#include(stations.map(({ place }) => place));
+    this.#reveal(selected, stations.find(({ name }) => name === selected)?.place);
+    /** @param {string} name */
+    const isWanted = (name) => name === selected || Boolean(found?.has(name));
+    stations.sort((a, b) => +isWanted(b.name) - +isWanted(a.name));
     const view = this.area;
     const inView = stations.length > MARKS_MAX ? stations.filter(({ place }) => covers(view, ...place)) : stations;
     this.crowded = inView[MARKS_MAX]?.mark !== undefined;
     // On a dense map the worst markers go on top. Otherwise they go below, so their glow does not tint the others.
     const dense = this.#map.getContainer().classList.toggle("dense", inView.length > SPREAD_MAX);
+    const visible = inView.filter(({ place }) => covers(view, ...place)).length;
+    const isFleet = this.#trails.moving || Object.keys(this.#about.noun).length > 0;
+    // A name needs about 80 by 60 pixels.
+    const { x, y } = this.#map.getSize();
+    const fitting = Math.min(NAMED_MAX, (x * y) / 4800);
+    const beyond = new Set(marks.filter(isBeyond).map(({ name }) => name));
+    const wanted = found ?? (!isFleet ? new Set() : visible > fitting ? beyond : null);
+    /** @param {string} name */
+    const isNamed = (name) => !wanted || (wanted.size <= fitting && wanted.has(name));
+    const trailed = dense ? [] : inView.filter(({ name }) => !found || found.has(name));
+    this.#lines.trails.setLatLngs(trailed.map(({ name }) => this.#trails.of(name)).filter(({ length }) => length > 1));
 
     const unused = new Set(this.#drawn.keys());
     for (const { name, place, mark } of inView.slice(0, MARKS_MAX)) {
       unused.delete(name);
       const { marker, disc } = this.#drawn.get(name) ?? this.#add(name, place);
       if (!marker.getLatLng().equals(place)) marker.setLatLng(place);
-      marker.setZIndexOffset(1000 * (name === selected ? 9 : mark ? 4 + (dense ? 1 : -1) * (mark.level ?? 0) : 0));
+      marker.setZIndexOffset(1000 * (isWanted(name) || (wanted && isNamed(name)) ? 9 : mark ? 4 + (dense ? 1 : -1) * (mark.level ?? 0) : 0));
       disc.className = `disc ${mark ? classOf(mark) : "other"}${name === selected ? " selected" : ""}`;
-      disc.textContent = mark ? rounded(mark.value, limit?.value) : "";
+      disc.classList.toggle("named", Boolean(mark) && isNamed(name));
+      disc.classList.toggle("faded", found !== null && !isWanted(name));
+      const text = mark ? markText(mark) : "";
+      disc.textContent = text.length > 12 && mark?.state ? `${text.slice(0, 11)}…` : text;
       disc.title = mark ? timeText(mark.time, "short") : say("not-measured");
       disc.dataset.time = String(mark?.time ?? "");
     }
@@ -121,6 +168,29 @@ export class CityMap {
       this.#drawn.delete(name);
     }
     this.#spread();
+  }
+
+  /**
+   * Draw the way that a station has taken: its stored positions, and then its current one.
+   * @param {[time: number, ...Place][]} stored
+   * @param {Mark | undefined} mark
+   */
+  drawTrack(stored, mark) {
+    const places = stored.map(([, ...place]) => place);
+    const isNewer = mark?.place && places.length && mark.time >= stored[stored.length - 1][0];
+    this.#lines.track.setLatLngs(isNewer && mark.place ? [...places, mark.place] : places);
+  }
+
+  /**
+   * Bring a newly selected station into view.
+   * @param {string | null} selected
+   * @param {Place | undefined} place
+   */
+  #reveal(selected, place) {
+    if (selected === this.#revealed || (selected !== null && !place)) return;
+    this.#revealed = selected;
+    // Not now, because moving the map draws the page.
+    if (place) requestAnimationFrame(() => covers(this.area, ...place) || this.#map.panTo(place));
   }
 
   /**
@@ -197,8 +267,11 @@ export class CityMap {
    */
   #include(places) {
     if (places.every((place) => this.#extent?.contains(place))) return;
+    // Moving stations extend the bounds with every reading. The view changes only when one is about to leave it.
+    const inner = this.#map.getBounds().pad(-0.04);
+    const stays = this.#trails.moving && this.#extent && places.every((place) => inner.contains(place));
     this.#extent = this.#extent?.extend(L.latLngBounds(places)) ?? L.latLngBounds(places);
-    if (this.#automatic) this.#fit(this.#extent);
+    if (this.#automatic && !stays) this.#fit(this.#extent);
     this.#loadOutline(places);
   }
 
@@ -240,6 +313,7 @@ export class CityMap {
         return this.#pin(label, place, "shadowPane");
       },
     }).addTo(this.#map);
+    for (const grid of this.#grid) grid.remove();
     this.outline = { name: outline.city ?? "", credit: outline.credit ?? "" };
     if (this.#automatic && !this.#extent) {
       const box = outline.bbox;

@@ -3,18 +3,28 @@
 /** South, west, north, east, in degrees. */
 export type Area = [number, number, number, number];
 
+export type Place = [latitude: number, longitude: number];
+export type State = boolean | string;
+export type Change = [time: number, state: State];
+
 /** As `StationRow` in actors/web/portal/series.py. */
 export type Row = [
   name: string, latitude: number | null, longitude: number | null, time: number, intervalS: number,
-  value: number, mean8Hours: number | null, mean24Hours: number | null,
+  value: number | State, mean8Hours: number | null, mean24Hours: number | null, groups: string[],
 ];
 
-/** A limit on the mean over `hours` hours. A limit typed by the visitor has no source. */
-export interface Limit { name: string; source: string | null; value: number; hours: number }
+/** A lower bound, an upper bound (`value`), or both. */
+export interface Bounds { name: string; low: number | null; value: number | null }
+/**
+ * A limit on the mean over `hours` hours, or on single readings if that is 0. Its own bounds apply to the stations
+ * outside its groups. A limit typed by the visitor has no source.
+ */
+export interface Limit extends Bounds { source: string | null; hours: number; groups: Bounds[] }
 export interface Quantity { name: string; unit: string; limits: Limit[] }
 
 export interface About {
   title: string | null;
+  noun: Record<string, [singular: string, plural: string]>;
   timezone: string;
   tiles: string | null;
   credit: string | null;
@@ -22,12 +32,13 @@ export interface About {
   quantities: Quantity[];
 }
 
-/** The state stored in the URL. `limit` is a listed limit's name, or a number for a mean over `hours`. */
+/** The state stored in the URL. `limit` is a listed limit's name, or `HIGH`, `LOW..HIGH` or `LOW..` for `hours`. */
 export interface Choices {
   quantity: string;
   area: Area | null;
   limit: string | null;
-  hours: number;
+  hours: number | null;
+  find: string | null;
   station: string | null;
   days: number;
   alarms: boolean;
@@ -58,9 +69,13 @@ export interface Status {
 /** A station compared with a limit. `value` is null if the mean lacks data; `level` is also null without a limit. */
 export interface Mark {
   name: string;
-  place: [number, number] | null;
+  quantity: string;
+  place: Place | null;
   time: number;
   value: number | null;
+  state: State | null;
+  /** The limit with the bounds of this station's group. */
+  limit: Limit | null;
   level: number | null;
   old: boolean;
   row: Row;
@@ -72,6 +87,8 @@ export interface Scene {
   quantity: Quantity;
   limit: Limit | null;
   marks: Mark[];
+  /** Whether the stations report only states, and no numbers. */
+  states: boolean;
   now: number;
   past: boolean;
 }

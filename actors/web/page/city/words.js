@@ -21,11 +21,14 @@ const TIME_FORMS = {
   day: { day: "numeric", month: "short" },
   month: { month: "short" },
   short: { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" },
+  second: { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" },
   full: { day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit", timeZoneName: "short" },
 };
 
 /** @type {Record<string, string>} */
 let words = {};
+/** @type {Record<string, string>} The words for a station, which every text may use as placeholders. */
+let nouns = {};
 /** @type {Record<string, Intl.DateTimeFormat>} */
 const timeFormats = {};
 export let timeZone = "UTC";
@@ -33,11 +36,14 @@ export let timeZone = "UTC";
 /**
  * Load the translations for the visitor's language.
  * @param {string} zone the time zone for formatting times
+ * @param {import("./types").About["noun"]} [noun] the configured words for a station, by language
  */
-export async function loadWords(zone) {
+export async function loadWords(zone, noun = {}) {
   timeZone = zone;
   document.documentElement.lang = language;
   words = await fetchPatiently(new URL(`../words/${language}.json`, import.meta.url));
+  const [station, stations] = noun[language] ?? Object.values(noun)[0] ?? [words["noun.1"], words["noun"]];
+  nouns = { station, stations, Stations: stations.replace(/^./u, (first) => first.toLocaleUpperCase(locale)) };
 }
 
 /**
@@ -47,13 +53,19 @@ export async function loadWords(zone) {
  */
 export function say(key, values = {}) {
   return (words[`${key}.${values.count}`] ?? words[key]).replace(/\{(\w+)\}/g, (_, name) => {
-    const value = values[name];
+    const value = values[name] ?? nouns[name];
     return typeof value === "number" ? NUMBER.format(value) : value;
   });
 }
 
 /** @param {string} quantity */
 export const symbolOf = (quantity) => SYMBOLS.get(quantity) ?? quantity;
+
+/** @param {string} quantity */
+export const isPollutant = (quantity) => SYMBOLS.has(quantity);
+
+/** @param {import("./types").State} state */
+export const stateText = (state) => (typeof state === "string" ? state || "–" : say(state ? "state.true" : "state.false"));
 
 /** @param {string} quantity */
 export const nameOf = (quantity) => words[`quantity.${quantity}`] ?? quantity;
@@ -63,14 +75,34 @@ export const exact = (value) => (Math.abs(value) < 1e7 ? NUMBER : HUGE_NUMBER).f
 
 /**
  * Round a value to a few digits, keeping enough to show which side of the limit it is on.
+ * Pollutants are whole numbers from 10 on, and other quantities from 100 on.
  * @param {number | null} value
- * @param {number} [limit]
+ * @param {string} quantity
+ * @param {import("./types").Bounds | null} [limit]
  */
-export function rounded(value, limit = Infinity) {
+export function rounded(value, quantity, limit) {
   if (value === null) return "–";
-  let digits = Math.abs(value) >= 10 ? 0 : Math.abs(value) >= 1 ? 1 : Math.abs(value) >= 0.1 ? 2 : 3;
-  while (digits < 6 && Number(value.toFixed(digits)) > limit !== value > limit) digits += 1;
-  return exact(Number(value.toFixed(digits)));
+  const size = Math.abs(value);
+  /** @param {number} one */
+  const side = (one) => +(one > (limit?.value ?? Infinity)) - +(one < (limit?.low ?? -Infinity));
+  let digits = size >= (isPollutant(quantity) ? 10 : 100) ? 0 : size >= 1 ? 1 : size >= 0.1 ? 2 : 3;
+  while (digits < 6 && side(Number(value.toFixed(digits))) !== side(value)) digits += 1;
+  return exact(Number(value.toFixed(digits)) || 0);
+}
+
+/**
+ * Return a station's value or state as text.
+ * @param {import("./types").Mark} mark
+ */
+export const markText = ({ value, state, limit, quantity }) => (state === null ? rounded(value, quantity, limit) : stateText(state));
+
+/**
+ * Return "2 to 8", "≤ -18" or "≥ 2".
+ * @param {import("./types").Bounds} bounds
+ */
+export function boundsText({ low, value }) {
+  if (low === null) return value === null ? "" : `≤\u00a0${exact(value)}`;
+  return value === null ? `≥\u00a0${exact(low)}` : say("limit.band", { low: exact(low), high: exact(value) });
 }
 
 /**
@@ -98,6 +130,21 @@ export function ageText(seconds) {
 export function durationText(seconds) {
   const [unit, size] = unitFor(seconds);
   return Math.round(seconds / size).toLocaleString(locale, { style: "unit", unit, unitDisplay: "long" });
+}
+
+/**
+ * Return "3 hrs 28 mins".
+ * @param {number} seconds
+ */
+export function exactDurationText(seconds) {
+  let rest = Math.round(seconds);
+  const first = TIME_UNITS.findIndex(([, size]) => rest >= size);
+  const parts = (first < 0 ? TIME_UNITS.slice(-1) : TIME_UNITS.slice(first, first + 2)).map(([unit, size], place) => {
+    const count = Math.floor(rest / size);
+    rest %= size;
+    return count || !place ? count.toLocaleString(locale, { style: "unit", unit }) : "";
+  });
+  return parts.join(" ").trim();
 }
 
 /** @param {number} seconds */

@@ -91,7 +91,7 @@ function controls() {
     <bdi class="muted">${session.about.name}</bdi>
     <nav class="tabs" aria-label="Screens">${Object.keys(SCREENS).map(tab)}</nav>
     <p class="status ${level}" role="status">${text}</p>
-    <a href="./">City</a>
+    <a href="./">Map</a>
     ${grafana ? html`<a href=${grafana}>Grafana</a>` : nothing}
     <button @click=${togglePause}>${paused ? "Resume" : "Pause"} updates</button>
     <button @click=${logOut}>Log out ${user}</button>`;

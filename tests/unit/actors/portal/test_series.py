@@ -7,7 +7,7 @@ from statistics import fmean
 import pytest
 
 from actors.web.portal import stations as module
-from actors.web.portal.series import Measurement
+from actors.web.portal.series import Bounds, Measurement
 from actors.web.portal.stations import Stations
 
 NEEDED = {1: 1, 8: 6, 24: 18}
@@ -72,8 +72,11 @@ def test_a_value_at_the_limit_is_not_above_it():
     stations = Stations(NEEDED)
     stations.fill("a", [at(hour, value) for hour, value in enumerate([10, 40, 41, 90, 40, 10])])
     series = stations.series["a"]
-    assert list(series.crossings(40, 1, NEEDED, 5 * 3600)) == [(2 * 3600, "a", True, 41), (4 * 3600, "a", False, 40)]
-    assert list(series.crossings(40, 1, NEEDED, 40 * 3600)) == []
+    assert list(series.crossings(Bounds(None, 40), 1, NEEDED, 5 * 3600)) == [
+        (2 * 3600, "a", True, 41),
+        (4 * 3600, "a", False, 40),
+    ]
+    assert list(series.crossings(Bounds(None, 40), 1, NEEDED, 40 * 3600)) == []
 
 
 def test_the_time_of_a_crossing_does_not_move_with_later_readings():
@@ -81,7 +84,9 @@ def test_the_time_of_a_crossing_does_not_move_with_later_readings():
     stations.fill("a", [at(1, 10), at(1.25, 90)])
     for hour in (1.5, 1.75):
         stations.fill("a", [at(hour, 90)])
-        assert list(stations.series["a"].crossings(40, 1, NEEDED, hour * 3600)) == [(2 * 3600, "a", True, 90)]
+        assert list(stations.series["a"].crossings(Bounds(None, 40), 1, NEEDED, hour * 3600)) == [
+            (2 * 3600, "a", True, 90)
+        ]
 
 
 def test_one_station_too_many_displaces_the_one_heard_longest_ago(monkeypatch):

@@ -1,0 +1,109 @@
+"""Queries that combine a station's readings, states and positions, and the search for readings that crossed a limit."""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+from actors.web.history.index import DAY_MS, HOUR_MS, HistoryIndex, hour_end
+from actors.web.history.thinning import POINTS_MAX
+from actors.web.history.timelines import Report, Timeline
+from actors.web.portal.extraction import valid_place
+from actors.web.portal.series import ALARM_HOURS, RECENT_TIMES, Bounds, Crossing, Measurement
+
+TRACK_MS: Final = DAY_MS
+"""The longest time that a track covers."""
+
+
+class Past(NamedTuple):
+    """A station's stored measurements of one quantity, oldest first. Some may be hourly means."""
+
+    measurements: list[Measurement]
+    times_s: list[float]
+    """The times of the last few single readings."""
+
+
+class Track(NamedTuple):
+    """A station's positions, and the changes of each of its states."""
+
+    positions: list[Report]
+    states: dict[str, list[Report]]
+
+
+def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict[str, Past]:
+    """Return each station's recent readings (see `HistoryIndex.recent`), and its newest state."""
+    timelines = index.timelines
+    found: defaultdict[str, Past] = defaultdict(lambda: Past([], []))
+    for station, _, value, time_s, latitude, longitude in index.recent(quantity, span_ms, most):
+        found[station or ""].measurements.append(Measurement(time_s, value, *valid_place(latitude, longitude)))
+    for station, (measurements, times_s) in found.items():
+        times_s += [time_ms / 1000 for time_ms in index.last_times(station, quantity, RECENT_TIMES)]
+        # A late upload must not move a station back to where it was earlier.
+        for _, (latitude, longitude) in timelines.newest(Timeline("position", "", station)):
+            measurements[-1] = measurements[-1]._replace(latitude=latitude, longitude=longitude)
+        for _, groups in timelines.newest(Timeline("groups", quantity, station)):
+            measurements[-1] = measurements[-1]._replace(groups=tuple(groups))
+    for station in timelines.stations("state", quantity):
+        if reports := timelines.newest(Timeline("state", quantity, station), RECENT_TIMES):
+            (time_ms, state), (measurements, times_s) = reports[-1], found[station]
+            times_s += [report.time_ms / 1000 for report in reports]
+            if not measurements or measurements[-1].time_s < time_ms / 1000:
+                places = timelines.newest(Timeline("position", "", station), 1, time_ms)
+                latitude, longitude = places[0].value if places else (None, None)
+                measurements.append(Measurement(time_ms / 1000, 0, latitude, longitude, state))
+    return found
+
+
+def changes_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None) -> list[Report]:
+    """Return the changes of a state in the `days` days up to `until_ms`, or else up to its newest report."""
+    key = Timeline("state", quantity, station)
+    if until_ms is None:
+        until_ms = max((report.time_ms for report in index.timelines.newest(key)), default=0)
+    return index.timelines.changes(key, until_ms - days * DAY_MS, until_ms, POINTS_MAX)
+
+
+def track_of(index: HistoryIndex, station: str, states: Collection[str], days: int, until_ms: int | None) -> Track:
+    """Return a station's positions in the TRACK_MS up to `until_ms`, and its states in the `days` days up to then."""
+    key = Timeline("position", "", station)
+    end_ms = (
+        max((report.time_ms for report in index.timelines.newest(key)), default=0) if until_ms is None else until_ms
+    )
+    changes = {name: changes_of(index, station, name, days, until_ms) for name in sorted(states)}
+    positions = index.timelines.sample(key, end_ms - TRACK_MS, end_ms, POINTS_MAX)
+    return Track(positions, {name: found for name, found in changes.items() if found})
+
+
+def crossings_of(
+    index: HistoryIndex, quantity: str, stations: Mapping[str, Bounds], until_ms: int, most: int
+) -> list[Crossing]:
+    """Return the newest readings of the last ALARM_HOURS that left their station's bounds or returned to them.
+
+    Single readings are read only for the hours whose extremes allow a crossing, and only until `most` are found.
+    """
+    start_ms = hour_end(until_ms) - ALARM_HOURS * HOUR_MS
+    candidates: defaultdict[int, list[tuple[str, int]]] = defaultdict(list)
+    for station, bounds in stations.items():
+        if (series := index.series(station, quantity)) is None:
+            continue
+        before: set[int] = set()
+        for hour in index.hours(series, start_ms, hour_end(until_ms)):
+            sides = {bounds.side(hour.low), bounds.side(hour.high)}
+            if len(sides) > 1 or sides != before:
+                candidates[hour.time_ms].append((station, series))
+            before = sides
+    found: list[Crossing] = []
+    for end_ms in sorted(candidates, reverse=True):
+        for station, series in candidates[end_ms]:
+            bounds, earlier = stations[station], index.value_at(series, end_ms - HOUR_MS)
+            # The first reading of all may cross a limit. The first one that a visitor may see is no evidence of that.
+            was = bounds.side(earlier) if earlier is not None else None if index.hides(start_ms) else 0
+            for time_ms, value, *_ in index.readings(series, end_ms - HOUR_MS, end_ms):
+                side = bounds.side(value)
+                if was is not None and side != was:
+                    found.append(Crossing(time_ms / 1000, station, side != 0, value))
+                was = side
+        if len(found) >= most:
+            break
+    return heapq.nlargest(most, found)

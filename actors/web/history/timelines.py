@@ -1,0 +1,129 @@
+"""The history of values that have no mean: boolean and text states, positions, and the groups of limits.
+
+Every report is stored, and marked if it differs from the one before it. Queries read only the marked reports, so a door
+that is reported every second costs as much to show as its changes. Reports may be added in any order, and repeatedly.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping
+from typing import Any, Final, Literal, NamedTuple
+
+import msgspec
+
+TIMELINES_MAX = 400_000
+"""Maximum number of timelines. Reports for further ones are skipped."""
+
+SCHEMA: Final = """
+create table if not exists timeline (
+    id integer primary key, kind text, quantity text, station text, unique (kind, quantity, station));
+create table if not exists report (
+    timeline int, time int, value text, changed int, primary key (timeline, time)) without rowid;
+create index if not exists change on report (timeline, time, value) where changed;
+"""
+
+_MARK: Final = """
+update report set changed = not changed
+where timeline = ?1 and time >= ?2
+and time <= coalesce((select min(time) from report where timeline = ?1 and time > ?3), ?3)
+and changed = (value is (
+    select value from report as earlier where timeline = ?1 and earlier.time < report.time order by time desc limit 1))
+"""
+
+Kind = Literal["state", "position", "groups"]
+
+
+class Timeline(NamedTuple):
+    """The key of a timeline. A position belongs to no quantity, and has the empty name."""
+
+    kind: Kind
+    quantity: str
+    station: str
+
+
+class Report(NamedTuple):
+    time_ms: int
+    value: Any
+
+
+class Timelines:
+    """Queries and updates on the timelines of an open index. A range excludes `after_ms` and includes `until_ms`."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+
+    def add(self, reports: Mapping[Timeline, Mapping[int, object]], keep_ms: int) -> int:
+        """Add values by timeline and time, and return how many were skipped because of TIMELINES_MAX.
+
+        Reports expire `keep_ms` before the added ones. Only the changes of a state are kept for ever.
+        """
+        execute, left_out = self._database.execute, 0
+        for key, values in reports.items():
+            number = self._number(key)
+            if number is None:
+                if (execute("select max(id) from timeline").fetchone()[0] or 0) >= TIMELINES_MAX:
+                    left_out += len(values)
+                    continue
+                number = execute("insert into timeline values (null, ?, ?, ?)", key).lastrowid
+            (newest,) = execute("select max(time) from report where timeline = ?", (number,)).fetchone()
+            rows = [(number, time_ms, msgspec.json.encode(value).decode()) for time_ms, value in values.items()]
+            self._database.executemany("replace into report values (?, ?, ?, 0)", rows)
+            first, last = min(values), max(values)
+            execute(_MARK, (number, first, last))
+            expired = "delete from report where timeline = ? and time <= ?"
+            if key.kind == "state":
+                # Earlier additions have already thinned the time before this range.
+                start = min(first, first if newest is None else newest) - keep_ms
+                execute(f"{expired} and time >= ? and not changed", (number, float(last - keep_ms), float(start)))
+            else:
+                execute(expired, (number, float(last - keep_ms)))
+        return left_out
+
+    def stations(self, kind: Kind, quantity: str) -> list[str]:
+        found = self._database.execute("select station from timeline where kind = ? and quantity = ?", (kind, quantity))
+        return [station for (station,) in found]
+
+    def newest(self, key: Timeline, count: int = 1, until_ms: int = 1 << 62) -> list[Report]:
+        """Return the last reports up to a time, oldest first."""
+        return self._reports("time <= ? order by time desc limit ?", key, until_ms, count)[::-1]
+
+    def changes(self, key: Timeline, after_ms: int, until_ms: int, most: int) -> list[Report]:
+        """Return the last changes in a range, oldest first. The first entry may be the value at its start."""
+        found = self._reports(
+            "changed and time > ? and time <= ? order by time desc limit ?", key, after_ms, until_ms, most
+        )
+        if len(found) < most:
+            earlier = [Report(after_ms, value) for _, value in self.newest(key, 1, after_ms)]
+            # The change to the first visible value may have expired, or be older than the visitor may see.
+            first = earlier or self._reports("time > ? and time <= ? order by time limit 1", key, after_ms, until_ms)
+            found += [report for report in first if report not in found[-1:]]
+        return found[::-1]
+
+    def sample(self, key: Timeline, after_ms: int, until_ms: int, most: int) -> list[Report]:
+        """Return about `most` changes of a range at most, spread evenly over the time that has any."""
+        first = self._reports("changed and time > ? order by time limit 1", key, after_ms)
+        last = self.newest(key, 1, until_ms)
+        if not first or not last:
+            return []
+        start_ms = first[0].time_ms
+        step_ms = max(0, last[0].time_ms - start_ms) // most + 1
+        statement = (
+            "select min(time), value from report where timeline = ?1 and changed and time >= ?2 and time <= ?3 "
+            "group by (time - ?2) / ?4 order by 1"
+        )
+        found = _decoded(self._database.execute(statement, (self._number(key), start_ms, until_ms, step_ms)))
+        return found + last if found and found[-1].value != last[0].value else found
+
+    def _number(self, key: Timeline) -> int | None:
+        statement = "select id from timeline where kind = ? and quantity = ? and station = ?"
+        row = self._database.execute(statement, key).fetchone()
+        return None if row is None else int(row[0])
+
+    def _reports(self, condition: str, key: Timeline, *parameters: int) -> list[Report]:
+        statement = f"select time, value from report where timeline = ? and {condition}"
+        return _decoded(self._database.execute(statement, (self._number(key), *parameters)))
+
+
+def _decoded(rows: sqlite3.Cursor) -> list[Report]:
+    return [Report(time_ms, msgspec.json.decode(value)) for time_ms, value in rows]
