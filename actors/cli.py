@@ -49,6 +49,8 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("abort", "scale", "Abort the running scaling operation."),
         CommandEntry("autoscaler", "autoscaler", "Inspect and control the autoscaler."),
         CommandEntry("policy", "policy", "Check a scaling policy."),
+        CommandEntry("backup", "backup", "Back up a cluster's data, users and configuration."),
+        CommandEntry("restore", "backup", "Verify a backup, and restore it in a new folder."),
         CommandEntry("store", "store", "Move data to PostgreSQL, and print dead letters."),
         CommandEntry("config", "config", "Check a configuration, or show examples and a systemd unit."),
     ),
