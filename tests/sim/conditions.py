@@ -50,10 +50,10 @@ class Watcher(Listener):
         self.write()
 
     def _perform(self, line, outcome):
-        if isinstance(outcome, Request) and outcome.define is not None:
+        if isinstance(outcome, Request) and isinstance(outcome.frame, Define):
             self.asking -= 1
-            self.defined[outcome.define.name] = self._listeners.world.note(f"answered: {outcome.define}")
-            if outcome.define.name == "passing":
+            self.defined[outcome.frame.name] = self._listeners.world.note(f"answered: {outcome.frame}")
+            if outcome.frame.name == "passing":
                 return  # may be refused if a request from a closed connection overtakes it
         super()._perform(line, outcome)
 
