@@ -4,7 +4,7 @@
     spark.read.format("kittiwake").load("out/")                  see cluster.spark.source
     spark.readStream.format("kittiwake").load("out/")
     read(spark, "out/", columns=["slot", "numbers"])             see cluster.spark.frames, for speed
-    number("no2"), text("station")                               see cluster.spark.attributes
+    number("no2"), text("station"), flag("door")                 see cluster.spark.attributes
 
 Requires the `analytics` extra.
 
@@ -23,9 +23,9 @@ Requires the `analytics` extra.
 
 from __future__ import annotations
 
-from cluster.spark.attributes import number, text
+from cluster.spark.attributes import flag, number, text
 from cluster.spark.frames import follow, read
 from cluster.spark.java import find_java
 from cluster.spark.session import register, session
 
-__all__ = ["find_java", "follow", "number", "read", "register", "session", "text"]
+__all__ = ["find_java", "flag", "follow", "number", "read", "register", "session", "text"]

@@ -18,7 +18,7 @@ class Options:
     path: str
     """The log's folder, or a pyarrow or fsspec URI."""
     filter: Filter | None = None
-    """Only rows for which this filter is true are read."""
+    """Only the rows that a subscription with this filter would receive are read."""
     columns: tuple[str, ...] | None = None
     starting_offsets: str | Offsets = "earliest"
     """Where a new streaming query starts: `earliest`, `latest`, or an offset for each exit point's log."""

@@ -12,7 +12,8 @@ from pyspark.sql import DataFrame, SparkSession
 from cluster.language.filter import parse
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
-from tests.spark.rows import DAY_US, NOON_US, append, readings
+from cluster.spark import flag, number, text
+from tests.spark.rows import DAY_US, NOON_US, append, make_row, readings
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +68,19 @@ def test_our_filter_is_the_matchers(spark: SparkSession, log: Path, text: str) -
     rows = collected(ours(spark, log, filter=text))
     assert rows == [row for row in collected(ours(spark, log)) if parse(text).matches(attributes_of(row.asDict()))]
     assert 0 < len(rows) < 400
+
+
+def test_attribute_columns_have_plain_names(spark: SparkSession, tmp_path: Path) -> None:
+    sent = [{"truck": 7, "temp": 4, "door": True}, {"truck": "7", "temp": 9.5, "door": "ajar", "a.b": 1}]
+    append(tmp_path, 0, [make_row(place, one) for place, one in enumerate(sent)])
+    frame = ours(spark, tmp_path)
+    rows = frame.select(text("truck"), number("temp"), flag("door"), number("a.b")).collect()
+    assert [row.asDict() for row in rows] == [
+        {"truck": "7", "temp": 4.0, "door": True, "a.b": None},
+        {"truck": "7", "temp": 9.5, "door": None, "a.b": 1.0},
+    ]
+    grouped = frame.where(number("temp") > 0).orderBy(number("temp")).groupBy(text("truck")).count()
+    assert [row.asDict() for row in grouped.collect()] == [{"truck": "7", "count": 2}]
 
 
 def test_sql_over_a_view(spark: SparkSession, log: Path) -> None:
