@@ -48,7 +48,8 @@ class DecisionMetrics:
         self._evaluated = decision
         for one in decision.layers:
             direction = "out" if one.target > one.size else "in" if one.target < one.size else "stay"
-            self._decisions[one.layer, direction] += 1
+            for each in ("out", "in", "stay"):  # export zeros, or Prometheus would miss the first increase
+                self._decisions[one.layer, each] += each == direction
             for stage in one.stages:
                 if stage.blocked is not None:
                     self._blocked[one.layer, stage.blocked] += 1

@@ -19,6 +19,11 @@ scrape_configs:
     # If Prometheus can read the data directory, it can use file-based discovery instead:
     # file_sd_configs:
     #   - {files: [/var/lib/kittiwake/metrics-targets.json]}
+    #
+    # For each `kittiwake edge`, add its /targets URL to http_sd_configs, and give the edge a `name` of its own.
+    # For each `kittiwake link --metrics-port PORT`, add a target with a name of its own in the label `cluster`:
+    # static_configs:
+    #   - {targets: [127.0.0.1:7391], labels: {cluster: link-to-valencia}}
 
   - job_name: prometheus
     static_configs:

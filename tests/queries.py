@@ -9,7 +9,8 @@ import re
 from collections.abc import Iterator, Set
 from dataclasses import dataclass
 
-from cluster.metrics import BY_NAME, Kind, Metric
+from cluster.metrics import Kind, Metric
+from configs.grafana.promql import BY_NAME
 
 SELECTOR = re.compile(
     r"(?P<name>\b(?:[a-z_]+:)?kittiwake_\w+(?::\w+)?)(?P<matchers>\{[^}]*\})?(?P<range>\[[^\]]+\])?",

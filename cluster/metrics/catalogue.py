@@ -364,6 +364,14 @@ STATE = (
     _gauge("index_bytes", MATCHER, "Memory used by the matching index."),
     _counter("subscription_changes", (ACCESS_POINT, MATCHER), "Subscriptions opened, updated or closed.", "changes"),
     _gauge("connections", CONNECTION_POINT, "Open client sockets."),
+    _gauge("mqtt_connections", CONNECTION_POINT, "Open sockets of MQTT clients."),
+    _counter(
+        "mqtt_bytes",
+        CONNECTION_POINT,
+        "Bytes of MQTT packets, `received` or `sent`.",
+        {"received": "mqtt_bytes_received", "sent": "mqtt_bytes_sent"},
+        label="direction",
+    ),
     _gauge("sessions", CONNECTION_POINT, "Clients that are logged in."),
     _counter(
         "logins",

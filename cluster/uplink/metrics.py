@@ -9,6 +9,8 @@ from cluster.metrics.series import Series
 from cluster.uplink.status import UplinkStatus
 
 _Reader = Callable[[UplinkStatus], float | Mapping[str, int]]
+_NO_DROPS = dict.fromkeys(("full_unwanted", "full", "age", "expired", "source", "refused"), 0)
+"""Prometheus detects the first loss as an increase only if the counter was exported as 0 before."""
 
 
 def _metric(name: str, text: str, read: _Reader, *labels: str) -> tuple[Metric, _Reader]:
@@ -28,7 +30,7 @@ UPLINK_METRICS = (
     _metric("outbox_sent_total", "Readings that the destination has accepted.", lambda one: one.sent),
     _metric("outbox_unwanted_total", "Readings that nobody wanted.", lambda one: one.unwanted),
     _metric("outbox_withheld_total", "Readings that a privacy rule kept back.", lambda one: one.withheld, "rule"),
-    _metric("outbox_dropped_total", "Readings that were lost.", lambda one: one.dropped, "reason"),
+    _metric("outbox_dropped_total", "Readings that were lost.", lambda one: _NO_DROPS | one.dropped, "reason"),
 )
 
 

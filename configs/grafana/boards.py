@@ -1,6 +1,6 @@
 """A small dashboard model of rows, panels and queries, and its conversion to the Grafana SDK's model.
 
-Queries may use the variables `$__rate_interval`, `$cluster` and `$layer`.
+Queries may use the variables `$__rate_interval`, `$cluster`, `$layer` and `$edge`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ WIDTH = 24
 SOURCE = models.DataSourceRef(type_val="prometheus", uid="${source}")
 """The data source comes from a dashboard variable, so that the dashboards work with any Prometheus."""
 
-Kind = Literal["lines", "stacked", "steps", "number", "heatmap"]
+Kind = Literal["lines", "stacked", "steps", "stacked_steps", "number", "heatmap"]
 """The panel type. `steps` is a step chart, and `number` shows only the latest value."""
 
 Color = Literal["green", "yellow", "orange", "red", "blue", "text"]
@@ -80,7 +80,10 @@ class Mark:
 
 @dataclass(frozen=True)
 class Board:
-    """A dashboard. `by_layer` adds the variable `$layer`, for use as `layer=~"$layer"`."""
+    """A dashboard. `by_layer` adds the variable `$layer`, for use as `layer=~"$layer"`.
+
+    `by_edge` replaces `$cluster` with `$edge`, which selects any number of edges and links.
+    """
 
     uid: str
     title: str
@@ -88,6 +91,7 @@ class Board:
     rows: tuple[Row, ...]
     marks: tuple[Mark, ...] = ()
     by_layer: bool = False
+    by_edge: bool = False
 
 
 TAG = "kittiwake"
@@ -115,26 +119,14 @@ def to_grafana(board: Board) -> models.Dashboard:
         )
         .with_variable(builders.DatasourceVariable("source").label("Prometheus").type("prometheus"))
     )
-    made.with_variable(
-        builders.QueryVariable("cluster")
-        .label("Cluster")
-        .datasource(SOURCE)
-        .query("label_values(kittiwake_slices, cluster)")
-        .refresh(models.VariableRefresh.ON_TIME_RANGE_CHANGED)
-        .sort(models.VariableSort.ALPHABETICAL_ASC)
-    )
+    if board.by_edge:
+        edges = _variable("edge", "label_values(kittiwake_uplink_connected, cluster)")
+        made.with_variable(edges.multi(True).include_all(True).all_value(".*"))  # a link may lack the label
+    else:
+        made.with_variable(_variable("cluster", "label_values(kittiwake_slices, cluster)"))
     if board.by_layer:
-        made.with_variable(
-            builders.QueryVariable("layer")
-            .label("Layer")
-            .datasource(SOURCE)
-            .query('label_values(kittiwake_slices{cluster="$cluster"}, layer)')
-            .refresh(models.VariableRefresh.ON_TIME_RANGE_CHANGED)
-            .sort(models.VariableSort.ALPHABETICAL_ASC)
-            .multi(True)
-            .include_all(True)
-            .all_value(".+")
-        )
+        layers = _variable("layer", 'label_values(kittiwake_slices{cluster="$cluster"}, layer)')
+        made.with_variable(layers.multi(True).include_all(True).all_value(".+"))
     for mark in board.marks:
         made.annotation(
             builders.AnnotationQuery()
@@ -159,6 +151,17 @@ def to_grafana(board: Board) -> models.Dashboard:
             left, tallest = left + panel.width, max(tallest, panel.height)
         top += tallest
     return made.build()
+
+
+def _variable(name: str, query: str) -> builders.QueryVariable:
+    return (
+        builders.QueryVariable(name)
+        .label(name.capitalize())
+        .datasource(SOURCE)
+        .query(query)
+        .refresh(models.VariableRefresh.ON_TIME_RANGE_CHANGED)
+        .sort(models.VariableSort.ALPHABETICAL_ASC)
+    )
 
 
 def _panel(panel: Panel) -> Builder:
@@ -205,9 +208,9 @@ def _lines(panel: Panel) -> timeseries.Panel:
         made.thresholds_style(common_builders.GraphThresholdsStyleConfig().mode(common.GraphThresholdsStyleMode.DASHED))
     if panel.logarithmic:
         made.scale_distribution(common_builders.ScaleDistributionConfig().type(common.ScaleDistribution.LOG).log(10))
-    if panel.kind == "steps":
+    if panel.kind in ("steps", "stacked_steps"):
         made.line_interpolation(common.LineInterpolation.STEP_AFTER)
-    if panel.kind == "stacked":
+    if panel.kind in ("stacked", "stacked_steps"):
         made.stacking(common_builders.StackingConfig().mode(common.StackingMode.NORMAL).group("A")).fill_opacity(40)
     return made
 
@@ -248,6 +251,7 @@ _KINDS: dict[Kind, Callable[[Panel], Builder]] = {
     "lines": _lines,
     "stacked": _lines,
     "steps": _lines,
+    "stacked_steps": _lines,
     "number": _number,
     "heatmap": _heatmap,
 }

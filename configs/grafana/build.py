@@ -8,11 +8,20 @@ from pathlib import Path
 
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 
-from configs.grafana import clients, layers, overview, scaling, transitions
+from configs.grafana import access, clients, edges, layers, overview, rules, scaling, transitions
 from configs.grafana.boards import Board, to_grafana
 
 FOLDER = Path(__file__).with_name("dashboards")
-BOARDS: tuple[Board, ...] = (overview.BOARD, layers.BOARD, transitions.BOARD, scaling.BOARD, clients.BOARD)
+BOARDS: tuple[Board, ...] = (
+    overview.BOARD,
+    layers.BOARD,
+    transitions.BOARD,
+    scaling.BOARD,
+    clients.BOARD,
+    access.BOARD,
+    rules.BOARD,
+    edges.BOARD,
+)
 
 
 def files() -> dict[str, str]:

@@ -22,12 +22,18 @@ CLIENTS = Row(
         ),
         Panel(
             "Connections",
-            "Open sockets, including those not logged in, and connections closed by the broker per second.",
+            "Open sockets, including those that are not logged in.",
+            (Query(total("connections"), "open"),),
+            width=8,
+        ),
+        Panel(
+            "Connections closed by the broker",
+            "Connections that the broker has closed per second. Its log gives the reasons.",
             (
-                Query(total("connections"), "open"),
-                Query(rate("connections_refused_total"), "closed per second"),
+                Query(rate("connections_refused_total"), "closed"),
                 Query(rate("slow_clients_disconnected_total"), "of these, slow clients"),
             ),
+            unit="cps",
             width=8,
         ),
         Panel(
@@ -45,6 +51,7 @@ CLIENTS = Row(
             thresholds=((0.5, "red"),),
             logarithmic=True,
             minimum=None,
+            width=8,
             empty="no subscribe requests",
         ),
         Panel(
@@ -53,6 +60,7 @@ CLIENTS = Row(
             (Query(total("publications_in_flight_bytes", by="slot"), POINT),),
             unit="bytes",
             thresholds=((64 * 1024 * 1024, "red"),),
+            width=8,
         ),
     ),
 )
@@ -63,8 +71,11 @@ DROPS = Row(
         Panel(
             "Dropped notifications",
             "Dropped notifications by overflow policy or durable session `quota`. With `latest_per_key`, a newer "
-            "value replaced the notification, as the subscriber requested.",
-            (Query(rate("dropped_total", by="reason"), "{{reason}}"),),
+            "value replaced the notification, as the subscriber requested. Dead letters can be sent again.",
+            (
+                Query(rate("dropped_total", by="reason"), "{{reason}}"),
+                Query(rate("dead_letters_total"), "dead letters"),
+            ),
             unit="cps",
             kind="stacked",
         ),
@@ -116,23 +127,27 @@ STORED = Row(
             (Query(total("durable_bytes", by="slot"), POINT),),
             unit="bytes",
             thresholds=((0.8 * 512 * 1024 * 1024, "red"),),
-            width=8,
+            width=6,
         ),
         Panel(
             "Valid publications",
-            "Retained publications, and their deliveries to new subscriptions per second.",
-            (
-                Query(total("valid_publications"), "retained"),
-                Query(rate("valid_given_total"), "delivered per second"),
-            ),
-            width=8,
+            "Publications that are retained for later subscribers.",
+            (Query(total("valid_publications"), "retained"),),
+            width=6,
+        ),
+        Panel(
+            "Deliveries of valid publications",
+            "Retained publications delivered to new subscriptions per second.",
+            (Query(rate("valid_given_total"), "delivered"),),
+            unit="cps",
+            width=6,
         ),
         Panel(
             "Memory of valid publications",
             "Memory used by retained publications, limited to valid.bytes per connection point.",
             (Query(total("valid_bytes", by="slot"), POINT),),
             unit="bytes",
-            width=8,
+            width=6,
         ),
         Panel(
             "Matched output",
@@ -163,10 +178,45 @@ STORED = Row(
     ),
 )
 
+PAST = Row(
+    "Subscriptions from the past",
+    (
+        Panel(
+            "Subscriptions with since or warm",
+            "Subscriptions that start in the matched output and continue with live notifications.",
+            (Query(total("past_subscriptions"), "subscriptions"),),
+            width=6,
+        ),
+        Panel(
+            "Notifications from the output",
+            "Notifications read from the matched output per second.",
+            (Query(rate("past_read_total"), "read"),),
+            unit="cps",
+            width=6,
+        ),
+        Panel(
+            "Distance from the present",
+            "Age of the oldest stored publication that a subscription is reading. It falls while they catch up.",
+            (Query(greatest("past_behind_seconds"), "oldest"),),
+            unit="s",
+            width=6,
+        ),
+        Panel(
+            "Gaps and fallbacks",
+            "In the last 5 minutes: gaps in the stored past, and slow subscriptions that returned to the output.",
+            (
+                Query(grown("past_gaps_total", window="5m"), "gaps"),
+                Query(grown("past_fallbacks_total", window="5m"), "fallbacks"),
+            ),
+            width=6,
+        ),
+    ),
+)
+
 BOARD = Board(
     "kittiwake-clients",
     "Kittiwake / Clients and drops",
     "Connections, slow clients, dropped notifications and stored data.",
-    (CLIENTS, DROPS, STORED),
+    (CLIENTS, DROPS, STORED, PAST),
     MARKS,
 )

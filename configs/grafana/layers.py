@@ -6,6 +6,7 @@ from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, buckets, greatest, mean, quantile, rate, total
 
 CHOSEN = 'layer=~"$layer"'
+TO_CHOSEN = 'to=~"$layer"'
 ACCESS_POINTS = 'layer="access_point"'
 MATCHERS_ONLY = 'layer="matcher"'
 SLICE = "{{layer}} {{slot}}"
@@ -31,15 +32,15 @@ LOAD = Row(
         ),
         Panel(
             "Backlog of messages",
-            "Unacknowledged batches sent to another layer. Acknowledgements arrive at least every 50 ms. A backlog "
+            "The most unacknowledged batches that one slice has sent to a layer. A backlog "
             "that grows above the dashed line raises the alert KittiwakeBacklogGrowing.",
-            (Query(total("lane_backlog_messages", by="layer, slot, to", of=CHOSEN), f"{SLICE} to {{{{to}}}}"),),
+            (Query(greatest("lane_backlog_messages", by="to", of=TO_CHOSEN), "to {{to}}"),),
             thresholds=((500, "red"),),
         ),
         Panel(
             "Backlog of bytes",
-            "Unacknowledged bytes sent to another layer, bounded by the publishers' credit.",
-            (Query(total("lane_backlog_bytes", by="layer, slot, to", of=CHOSEN), f"{SLICE} to {{{{to}}}}"),),
+            "Unacknowledged bytes sent to each layer, bounded by the publishers' credit.",
+            (Query(total("lane_backlog_bytes", by="to", of=TO_CHOSEN), "to {{to}}"),),
             unit="bytes",
         ),
         Panel(
@@ -159,23 +160,27 @@ JOINING = Row(
             "Publications released by exit points. `repeated` counts discarded duplicates, such as retransmissions.",
             (Query(rate("publications_released_total", by="outcome"), "{{outcome}}"),),
             unit="cps",
-            width=8,
+            width=6,
         ),
         Panel(
             "Incomplete",
             "Batch parts that wait at an exit point for a matcher's reply or an earlier part. Growth indicates a slow"
             " matcher.",
             (Query(total("incomplete_shares", by="slot"), "exit_point {{slot}}"),),
-            width=8,
+            width=6,
         ),
         Panel(
             "Subscription changes",
-            "Subscription changes per second, and publishers tracked for deduplication.",
-            (
-                Query(rate("subscription_changes_total", of=ACCESS_POINTS), "changes per second"),
-                Query(total("publishers_known"), "publishers"),
-            ),
-            width=8,
+            "Subscriptions opened, updated or closed per second.",
+            (Query(rate("subscription_changes_total", of=ACCESS_POINTS), "changes"),),
+            unit="cps",
+            width=6,
+        ),
+        Panel(
+            "Tracked publishers",
+            "Publishers whose last sequence number is tracked for deduplication.",
+            (Query(total("publishers_known"), "publishers"),),
+            width=6,
         ),
     ),
 )

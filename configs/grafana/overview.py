@@ -35,15 +35,15 @@ SERVICE = Row(
         ),
         Panel(
             "Error budget left",
-            "Remaining error budget of each autoscaler objective. A negative value means that it is missed.",
-            (Query(greatest("slo_budget_left", by="slo"), "{{slo}}"),),
+            "Remaining error budget of each autoscaler objective. At 0 the objective is missed.",
+            (Query(f"clamp_min({greatest('slo_budget_left', by='slo')}, 0)", "{{slo}}"),),
             unit="percentunit",
             kind="number",
             width=4,
             height=5,
-            thresholds=((0, "orange"), (0.25, "yellow"), (0.5, "green")),
+            thresholds=((0.001, "orange"), (0.25, "yellow"), (0.5, "green")),
             base="red",
-            minimum=None,
+            maximum=1,
             empty="no objectives",
         ),
         Panel(
@@ -113,10 +113,11 @@ TRAFFIC = Row(
         ),
         Panel(
             "Notifications",
-            "Notifications delivered, and those dropped by a slow client's policy or quota.",
+            "Notifications delivered, dropped by a slow client's policy or quota, or given up as dead letters.",
             (
                 Query(rate("delivered_total"), "delivered"),
                 Query(rate("dropped_total"), "dropped"),
+                Query(rate("dead_letters_total"), "dead letters"),
             ),
             unit="cps",
             width=8,
@@ -140,12 +141,9 @@ SIZE = Row(
             "Slices",
             "Slices of each layer; matchers are partitions times copies. Marks on the time axis: view changes (blue) "
             "and recoveries (red).",
-            (
-                Query(greatest("slices", by="layer"), "{{layer}}"),
-                Query(greatest("matcher_copies"), "matcher copies"),
-            ),
+            (Query(greatest("slices", by="layer"), "{{layer}}"),),
             unit="none",
-            kind="steps",
+            kind="stacked_steps",
             width=8,
             decimals=0,
         ),

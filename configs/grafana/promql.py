@@ -6,11 +6,15 @@ group by, and `of` adds label matchers.
 
 from __future__ import annotations
 
-from cluster.metrics import BY_NAME, PREFIX, Kind
+from cluster.metrics import METRICS, PREFIX, Kind
+from cluster.uplink.metrics import UPLINK_METRICS
 from configs.grafana.boards import Mark, Query
 
 WINDOW = "$__rate_interval"
 CLUSTER = 'cluster="$cluster"'
+EDGES = 'cluster=~"$edge"'
+"""The matcher for the selected edges and links. As the argument `of`, it replaces the matcher for `$cluster`."""
+BY_NAME = {one.name: one for one in (*METRICS, *(one for one, _ in UPLINK_METRICS))}
 
 
 def metric(name: str, *, of: str = "", kind: Kind | None = None) -> str:
@@ -31,6 +35,8 @@ def recorded(name: str, *, of: str = "") -> str:
 
 def chosen(of: str = "") -> str:
     """Return a label selector for the selected cluster, with the extra matchers `of`."""
+    if of == EDGES:
+        return f"{{{EDGES}}}"
     return f"{{{CLUSTER},{of}}}" if of else f"{{{CLUSTER}}}"
 
 

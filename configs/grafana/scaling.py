@@ -7,6 +7,7 @@ from configs.grafana.promql import MARKS, greatest, grown, rate
 
 CHOSEN = 'layer=~"$layer"'
 DECISION = 'trigger="decision"'
+RUNNING = greatest("slices", by="layer", of=CHOSEN)
 NOBODY = "no autoscaler runs"
 
 PROPOSALS = Row(
@@ -27,26 +28,38 @@ PROPOSALS = Row(
             empty=NOBODY,
         ),
         Panel(
-            "Decision and slices",
-            "Slice counts decided, requested and running. The matcher count is partitions times copies.",
+            "Running slices",
+            "Slices of each layer, stacked. The matcher count is partitions times copies.",
+            (Query(RUNNING, "{{layer}}"),),
+            unit="none",
+            kind="stacked_steps",
+            decimals=0,
+            width=6,
+        ),
+        Panel(
+            "Decided change",
+            "The decided number of slices minus the running number. In the mode `advise`, a difference remains until "
+            "you scale the layer.",
             (
-                Query(greatest("desired_replicas", by="layer", of=f"{CHOSEN},{DECISION}"), "{{layer}}: decision"),
-                Query(greatest("slices_wanted", by="layer", of=CHOSEN), "{{layer}}: requested"),
-                Query(greatest("slices", by="layer", of=CHOSEN), "{{layer}}: running"),
-                Query(greatest("matcher_partitions"), "matcher partitions"),
-                Query(greatest("matcher_copies"), "matcher copies"),
+                Query(
+                    f"{greatest('desired_replicas', by='layer', of=f'{CHOSEN},{DECISION}')} - {RUNNING} != 0",
+                    "{{layer}}",
+                ),
             ),
             unit="none",
             kind="steps",
             decimals=0,
+            minimum=None,
+            width=6,
+            empty="no change is decided",
         ),
         Panel(
             "Decisions by direction",
             "Scale-out and scale-in decisions per minute. If they alternate, increase stabilization_window_s.",
             (
                 Query(
-                    grown("decisions_total", by="layer, direction", of=f'{CHOSEN},direction!="stay"', window="1m"),
-                    "{{layer}}: {{direction}}",
+                    grown("decisions_total", by="direction", of=f'{CHOSEN},direction!="stay"', window="1m"),
+                    "{{direction}}",
                 ),
             ),
             kind="stacked",
@@ -72,11 +85,11 @@ OBJECTIVES = Row(
     (
         Panel(
             "Error budget left",
-            "Share of each objective's error budget that is left. Below 0 the objective is missed.",
-            (Query(greatest("slo_budget_left", by="slo"), "{{slo}}"),),
+            "Share of each objective's error budget that is left. At 0 the objective is missed; "
+            "the burn rate shows by how much.",
+            (Query(f"clamp_min({greatest('slo_budget_left', by='slo')}, 0)", "{{slo}}"),),
             unit="percentunit",
-            minimum=None,
-            thresholds=((0, "red"),),
+            maximum=1,
             empty="no objectives",
         ),
         Panel(
@@ -113,11 +126,18 @@ MODEL = Row(
         Panel(
             "Serial fraction (Karp and Flatt)",
             "Measured fraction of the work that does not parallelise. If it rises with the number of slices, the "
-            "cause is overhead, and more slices will not help.",
-            (Query(greatest("karp_flatt", by="layer", of=CHOSEN), "{{layer}}"),),
+            "cause is overhead, and more slices will not help. Hidden below 10 % utilisation, where fixed costs "
+            "dominate the measurement.",
+            (
+                Query(
+                    f"clamp({greatest('karp_flatt', by='layer', of=CHOSEN)}, 0, 1) "
+                    f"and {greatest('utilisation', by='layer', of=CHOSEN)} >= 0.1",
+                    "{{layer}}",
+                ),
+            ),
             unit="percentunit",
-            minimum=None,
-            empty="not enough sizes seen",
+            maximum=1,
+            empty="too little load, or not enough sizes seen",
         ),
         Panel(
             "Cost",

@@ -301,3 +301,149 @@ groups:
           description: >-
             Notifications are piling up for offline clients. Reconnect the clients, lower durable.expires_s_max, or
             raise durable.total_bytes. If you change that limit from 512 MiB, also change this rule.
+
+  - name: kittiwake-access
+    rules:
+      # Devices reconnect within a minute or two after a restart. Fewer than ten clients vary too much to compare. The
+      # alert ends when the loss is an hour old.
+      - alert: KittiwakeMqttClientsLost
+        expr: >-
+          sum by (cluster) (kittiwake_mqtt_connections) < 0.5 * sum by (cluster) (kittiwake_mqtt_connections offset 1h)
+          and sum by (cluster) (kittiwake_mqtt_connections offset 1h) >= 10
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "only {{ $value }} MQTT clients are connected, less than half as many as an hour ago"
+          description: >-
+            Look for failed logins on the dashboard Devices and access. If there are none, the devices do not reach the
+            broker: check the network, the load balancer and the certificate.
+      # A tenth of all publications is more than a few broken devices. Remove this rule if your devices send opaque
+      # payloads on purpose.
+      - alert: KittiwakeMqttPayloadsUnread
+        expr: >-
+          sum by (cluster) (rate(kittiwake_payloads_unread_total[5m]))
+          / (sum by (cluster) (rate(kittiwake_publications_accepted_total[5m])) > 0) > 0.1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of publications are MQTT payloads without attributes"
+          description: >-
+            Content filters and rules cannot match these messages. The console's Payloads screen shows samples. Correct
+            the devices, or add a payload rule for their format.
+      # A person who mistypes a password stays below three failures a minute. A device that retries does not.
+      - alert: KittiwakeLoginsFail
+        expr: 60 * sum by (cluster, outcome) (rate(kittiwake_logins_total{outcome!~"accepted|unavailable"}[5m])) > 3
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value | humanize }} logins a minute fail ({{ $labels.outcome }})"
+          description: >-
+            The broker's log has the addresses. Either devices have wrong or expired credentials, or somebody is
+            guessing passwords. `too_many` means that a limit on logins or connections was reached.
+      # While the directory is unavailable, its users cannot log in. The delay outlasts the window of a single failure.
+      - alert: KittiwakeLoginsUnavailable
+        expr: sum by (cluster) (rate(kittiwake_logins_total{outcome="unavailable"}[2m])) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "logins fail because the user directory does not respond"
+          description: >-
+            Connected clients are not affected, but new logins are refused. Check the service that verifies logins,
+            which the users file names. The broker's log contains the error.
+      # MQTT 3.1.1 cannot report a denied publication, so a device can lose its readings unnoticed. The delay ignores
+      # single attempts.
+      - alert: KittiwakeActionsDenied
+        expr: sum by (cluster, reason) (rate(kittiwake_refused_total[5m])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "roles have been denying actions ({{ $labels.reason }}) for 15 minutes"
+          description: >-
+            The broker's log names the clients and the reasons. `kittiwake user check` shows what a user may publish and
+            receive. Correct the client or its role.
+      # The value is the average number of throttled clients. Short bursts are what the limits are for.
+      - alert: KittiwakeClientsThrottled
+        expr: sum by (cluster, limit) (rate(kittiwake_throttled_seconds_total[5m])) > 0.5
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value | humanize }} clients are throttled on average ({{ $labels.limit }})"
+          description: >-
+            With `publish`, clients send faster than their role allows, and their readings arrive late. With `filters`,
+            clients submit expensive filters too often. Slow the clients down, or raise the role's limit.
+
+  - name: kittiwake-rules
+    rules:
+      # A few late or incomplete readings are normal. A tenth suggests a wrong attribute name or a wrong clock.
+      - alert: KittiwakeRulesSkipReadings
+        expr: >-
+          sum by (cluster, reason) (rate(kittiwake_rule_skipped_total{reason!~"cleared|full"}[5m]))
+          > on (cluster) group_left 0.1 * sum by (cluster) (rate(kittiwake_folded_total[5m]))
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "rules skip {{ $value | humanize }} readings a second ({{ $labels.reason }})"
+          description: >-
+            A skipped reading cannot raise an alarm. For no_key, no_time and no_value, compare the rule's attribute
+            names with the readings. For late and future, check the clocks of the devices.
+      # A device whose key does not fit is not watched at all, so one skipped reading is enough.
+      - alert: KittiwakeRulesFull
+        expr: sum by (cluster) (increase(kittiwake_rule_skipped_total{reason="full"}[15m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "a rule has no capacity for new keys"
+          description: >-
+            The rule ignores the readings of new devices. Check that its `per` attribute identifies a device rather than
+            a single reading, or raise the limits in the configuration's section `folding`.
+      # A sink that is down has its own alert. The delay leaves time to catch up after an outage.
+      - alert: KittiwakeSinkLags
+        expr: kittiwake_sink_lag_seconds > 300 and kittiwake_sink_up == 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The sink {{ $labels.sink }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            The sink delivers, but its destination accepts notifications more slowly than they arrive. Narrow the sink's
+            filter, or speed up the destination. `kittiwake sink list` shows the progress.
+
+  - name: kittiwake-edges
+    rules:
+      # The outbox bridges short outages, which are normal on a mobile network.
+      - alert: KittiwakeUplinkDown
+        expr: kittiwake_uplink_connected == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the uplink of {{ $labels.cluster }} ({{ $labels.direction }}) has been disconnected for 15 minutes"
+          description: >-
+            Readings wait in the outbox, and are sent when the connection returns. `kittiwake edge status` or `kittiwake
+            link status` shows the error, and when the outbox will be full.
+      # The remaining fifth leaves some time before readings are dropped.
+      - alert: KittiwakeOutboxNearlyFull
+        expr: kittiwake_outbox_bytes / kittiwake_outbox_limit_bytes > 0.8
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the outbox of {{ $labels.cluster }} is {{ $value | humanizePercentage }} full"
+          description: >-
+            A full outbox drops readings. Restore the connection to the destination, or raise outbox.bytes. If the
+            uplink is connected, it is slower than the readings arrive.
+      # An uplink is meant to deliver every wanted reading. Drops of expired and unwanted readings are intended.
+      - alert: KittiwakeOutboxDrops
+        expr: increase(kittiwake_outbox_dropped_total{reason!~"expired|full_unwanted"}[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "the outbox of {{ $labels.cluster }} has lost readings ({{ $labels.reason }})"
+          description: >-
+            `kittiwake edge status` or `kittiwake link status` describes the last loss. For the reason `full`, raise
+            outbox.bytes, and for `age`, raise outbox.age.
+      # Neither problems nor refused readings go away without an operator. The delay leaves time to edit privacy rules.
+      - alert: KittiwakeUplinkNeedsAttention
+        expr: kittiwake_uplink_problems + kittiwake_outbox_refused_readings > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the uplink of {{ $labels.cluster }} ({{ $labels.direction }}) has problems or refused readings"
+          description: >-
+            `kittiwake edge status` lists the problems, and `kittiwake edge refused` the refused readings with their
+            reasons. Fix the cause, and send them again with --retry. `kittiwake link` has the same commands.

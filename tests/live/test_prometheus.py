@@ -19,11 +19,12 @@ import yaml
 from actors.commands.top import snapshot
 from actors.commands.top_view import screen
 from actors.launch import Broker, launch
+from actors.monitoring.rendering import render
+from actors.monitoring.rendering.prometheus import Prometheus, Series
 from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, Transitions
-from cluster.metrics import OUTPUT
-from configs.grafana import render
-from configs.grafana.prometheus import Prometheus, Series
+from cluster.metrics import OUTPUT, SINKS
+from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
 from tests.live.traffic import traffic
@@ -44,10 +45,14 @@ NOT_HERE = {
     "kittiwake_karp_flatt",
     "kittiwake_certificate_expires_seconds",
     "kittiwake_lanes_certificate_expires_seconds",
+    *(metric.name for metric in SINKS),
+    *(metric.name for metric, _ in UPLINK_METRICS),
 }
 """Metrics that may be absent, because the run is too short for the autoscaler's model and the cluster has no TLS.
-If they are exported, their queries must return data.
+It has no sink or uplink either; test_edge_boards.py covers those. If they are exported, their queries must return data.
 """
+OCCASIONAL = ("transitions: Requested change A", "autoscaler: Serial fraction (Karp and Flatt) A")
+"""Queries that have data only if a scrape falls into a scaling operation, or if the load is high enough."""
 
 T = TypeVar("T")
 
@@ -59,7 +64,7 @@ def boards() -> Iterator[tuple[str, str]]:
         for panel in render.panels(board):
             for target in panel["targets"]:
                 yield f"{path.stem}: {panel['title']} {target['refId']}", target["expr"]
-        for one in board["annotations"]["list"]:
+        for one in board["annotations"].get("list", []):
             yield f"{path.stem}: {one['name']}", one["expr"]
 
 
@@ -78,6 +83,8 @@ def missing(server: Prometheus, window: render.Window) -> dict[str, str]:
     for where, expr in EXPRESSIONS:
         series = server.range(window.fill(expr), window.start_s, window.end_s, window.step_s)
         asked = {one.metric.name for one in selectors(expr) if one.metric is not None}
+        if where in OCCASIONAL:
+            continue
         if not has_data(series) and not (asked & NOT_HERE and not asked & NOT_HERE & exported):
             found[where] = expr
     return found

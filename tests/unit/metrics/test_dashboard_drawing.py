@@ -18,10 +18,10 @@ from typing import Any, ClassVar
 
 import pytest
 
-from configs.grafana import render
-from configs.grafana.drawing import Answer, draw
-from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
-from configs.grafana.units import shown
+from actors.monitoring.rendering import render
+from actors.monitoring.rendering.drawing import Answer, draw
+from actors.monitoring.rendering.prometheus import Prometheus, PrometheusError, Series, filled
+from actors.monitoring.rendering.units import shown
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -125,6 +125,14 @@ def test_any_time_can_be_shown(minutes: float) -> None:
     figure = draw({"title": "Board", "panels": [panel]}, [(panel, [Answer("a", (one,))])], [], shown_from)
     figure.savefig(io.BytesIO())  # warnings are errors
     assert 2 <= len(figure.axes[0].get_xticks()) <= 9
+
+
+def test_long_axis_labels_are_not_cut_off() -> None:
+    panel = {"type": "timeseries", "title": "Wide", "gridPos": {"x": 0, "y": 0, "w": 6, "h": 8}}
+    panel["fieldConfig"] = {"defaults": {"unit": "percentunit"}}
+    one = Series({}, (1.0, 2.0), (-54_000.0, 0.0))
+    figure = draw({"title": "Board", "panels": [panel]}, [(panel, [Answer("a", (one,))])], [], (0, 10))
+    assert figure.axes[0].yaxis.get_tightbbox().x0 > 0
 
 
 def test_lines_do_not_bridge_what_is_missing() -> None:

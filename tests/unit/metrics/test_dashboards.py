@@ -49,13 +49,13 @@ def expressions(path: Path) -> list[str]:
     board = load(path)
     return [
         *(target["expr"] for panel in panels(path) for target in panel["targets"]),
-        *(one["expr"] for one in board["annotations"]["list"]),
+        *(one["expr"] for one in board["annotations"].get("list", [])),
     ]
 
 
 def test_the_committed_files_are_current() -> None:
     assert not stale(), "run python -m configs.grafana.build"
-    assert len(FILES) == len(BOARDS) == 5
+    assert len(FILES) == len(BOARDS) == 8
 
 
 def test_what_is_not_current_is_named_and_written_anew(
@@ -160,7 +160,7 @@ def test_each_panel_says_what_it_shows_and_where_its_data_is(path: Path) -> None
         assert panel["targets"], title
         assert len({target["refId"] for target in panel["targets"]}) == len(panel["targets"]), title
         assert all(target["datasource"] == source for target in panel["targets"]), title
-    assert all(one["datasource"] == source for one in board["annotations"]["list"])
+    assert all(one["datasource"] == source for one in board["annotations"].get("list", []))
 
 
 @every_board

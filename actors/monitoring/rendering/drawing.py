@@ -13,10 +13,10 @@ import matplotlib.dates
 from matplotlib.axes import Axes
 from matplotlib.colors import PowerNorm
 from matplotlib.figure import Figure
-from matplotlib.ticker import FuncFormatter
+from matplotlib.ticker import FuncFormatter, NullFormatter
 
-from configs.grafana.prometheus import Series
-from configs.grafana.units import shown
+from actors.monitoring.rendering.prometheus import Series
+from actors.monitoring.rendering.units import shown
 
 _dates: Any = matplotlib.dates  # matplotlib.dates has no type annotations
 
@@ -81,7 +81,16 @@ def draw(
                 _number(axes, panel, named)
             case other:
                 raise ValueError(f"panel {panel['title']!r} is of type {other!r}, which is not drawn")
+        _fit_labels(axes, place["x"] / 24 + 0.1 / width, figure.bbox.width)
     return figure
+
+
+def _fit_labels(axes: Axes, left: float, figure_pixels: float) -> None:
+    """Narrow a chart so that its y-axis labels start at `left`, a fraction of the figure's width, or further right."""
+    labels = axes.yaxis.get_tightbbox()
+    if labels is not None and (excess := left - labels.x0 / figure_pixels) > 0:
+        box = axes.get_position()
+        axes.set_position((box.x0 + excess, box.y0, box.width - excess, box.height))
 
 
 def defaults(panel: Document) -> Document:
@@ -126,7 +135,13 @@ def _lines(
         times = sorted({time for _, one in named for time in one.times})
         known = [dict(zip(one.times, one.values, strict=True)) for _, one in named]
         heights = [[_number_or_0(points.get(time)) for time in times] for points in known]
-        axes.stackplot([_date(time) for time in times], heights, labels=[name for name, _ in named], alpha=0.6)
+        axes.stackplot(
+            [_date(time) for time in times],
+            heights,
+            labels=[name for name, _ in named],
+            alpha=0.6,
+            step="post" if style == "steps-post" else None,
+        )
     else:
         for name, one in named:
             point = "." if len(one.times) < 3 else ""
@@ -146,6 +161,7 @@ def _lines(
         for time in _beginnings(one.times):
             axes.axvline(_date(time), color=COLORS.get(color, color), linewidth=0.8, alpha=0.5)
     axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: shown(value, unit)))
+    axes.yaxis.set_minor_formatter(NullFormatter() if high > 10 * low else axes.yaxis.get_major_formatter())
     axes.grid(alpha=0.25)
     if 0 < len(named) <= LEGEND_MAX:
         axes.legend(fontsize=7, loc="upper left", framealpha=0.6)

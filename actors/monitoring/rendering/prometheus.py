@@ -38,13 +38,14 @@ class Series:
 
 
 def filled(expr: str, *, scrape_s: float, step_s: float, cluster: str) -> str:
-    """Substitute Grafana's variables in a PromQL expression. `$layer` matches all layers."""
+    """Substitute Grafana's variables in a PromQL expression. `$layer` and `$edge` match everything."""
     rate_s = math.ceil(max(4 * scrape_s, step_s + scrape_s))
     known = {
         "__rate_interval": f"{rate_s}s",
         "__interval": f"{math.ceil(step_s)}s",
         "cluster": cluster,
         "layer": ".+",
+        "edge": ".*",
     }
     for name in sorted(known, key=len, reverse=True):
         expr = expr.replace("${" + name + "}", known[name]).replace("$" + name, known[name])

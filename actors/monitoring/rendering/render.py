@@ -1,6 +1,6 @@
 """Render each dashboard's JSON as a PNG file, with data from a running Prometheus.
 
-python -m configs.grafana.render --prometheus http://127.0.0.1:9090 --to DIRECTORY --board overview --minutes 15
+python -m actors.monitoring.rendering.render --prometheus http://127.0.0.1:9090 --to DIRECTORY --board overview
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from configs.grafana.drawing import Answer, draw
-from configs.grafana.prometheus import Prometheus, PrometheusError, Series, filled
+from actors.monitoring.rendering.drawing import Answer, draw
+from actors.monitoring.rendering.prometheus import Prometheus, PrometheusError, Series, filled
 
-FOLDER = Path(__file__).with_name("dashboards")
+ROOT = Path(__file__).parents[3]
+INSTALLED = ROOT / "kittiwake" / "configs" / "grafana" / "dashboards"
+FOLDER = INSTALLED if INSTALLED.is_dir() else ROOT / "configs" / "grafana" / "dashboards"
 POINTS = 240
 """The maximum number of steps in a range query."""
 
@@ -88,7 +90,8 @@ def render(boards: Iterable[Path], prometheus: Prometheus, window: Window, to: P
 def main(arguments: list[str] | None = None) -> int:
     known = sorted(path.stem for path in FOLDER.glob("*.json"))
     parser = argparse.ArgumentParser(
-        prog="python -m configs.grafana.render", description="Draw the dashboards' panels from a running Prometheus."
+        prog="python -m actors.monitoring.rendering.render",
+        description="Draw the dashboards' panels from a running Prometheus.",
     )
     parser.add_argument("--prometheus", required=True, metavar="URL", help="for example http://127.0.0.1:9090")
     parser.add_argument("--to", required=True, type=Path, metavar="DIRECTORY", help="output directory")
