@@ -12,15 +12,12 @@ from urllib.parse import quote
 
 from actors.web.history.thinning import Chart
 from actors.web.history.timelines import Report
+from cluster.readings.formulas import text_cell
 from cluster.readings.limits import label_of
 
 PERIODS = {0: "reading", 3_600: "hour", 86_400: "day"}
 NAME_CHARACTERS = 24
 """Maximum characters of the station and of the quantity in a file name, which keeps it under 255 bytes."""
-
-# In many locales spreadsheets split at semicolons and ignore the quotes, so a cell can start after any separator.
-_FORMULA = re.compile(r"""(^|[;,])(?=[\s"]*[-=+@－＝＋＠])""")
-_CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 
 
 def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo, changes: Sequence[Report] = ()) -> bytes:
@@ -36,11 +33,6 @@ def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo, changes: Seq
         time = datetime.fromtimestamp(time_ms / 1000, zone).isoformat()
         writer.writerow([*names, time, "change", text_cell(label_of(state) or ""), "", ""])
     return text.getvalue().encode("utf-8-sig")
-
-
-def text_cell(text: str) -> str:
-    """Insert an apostrophe wherever a spreadsheet could see a formula, and replace control characters with spaces."""
-    return _FORMULA.sub(r"\1'", _CONTROLS.sub(" ", text))
 
 
 def attachment(station: str, quantity: str, days: int) -> str:
