@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -17,8 +17,6 @@ from actors.commands.edge import RunsByDefault, max_cut_option, print_readings, 
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import json_option
 from actors.commands.running import run
-from actors.edge.control import SOCKET_FILE, NoUplink, UplinkReport, uplink_report
-from actors.links.running import LinkSettings, links_directory, running_link
 from actors.logs import Info, logging_to_stderr, report
 from actors.monitoring.exporter import Exporter
 from cluster.config import Config, load_config
@@ -29,6 +27,9 @@ from cluster.language import Filter, parse
 from cluster.links.directions import LinkOptions
 from cluster.readings.devices import with_devices
 from cluster.uplink.settings import BrokerSettings, OutboxSettings
+
+if TYPE_CHECKING:
+    from actors.links.running import LinkSettings
 
 LOGIN_OPTIONS = {
     "user": "User name",
@@ -128,6 +129,8 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
     An address begins with kittiwake:// or mqtt://, or with kittiwakes:// or mqtts:// for TLS. Run the link at the site
     whose readings it sends. For both directions between two clusters, each site runs one link.
     """
+    from actors.links.running import LinkSettings
+
     if from_url is None and to_url is None:
         raise click.UsageError("give --to URL, --from URL, or both")
     source, destination = (
@@ -157,6 +160,8 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
 
 
 async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
+    from actors.links.running import running_link
+
     async with contextlib.AsyncExitStack() as stack:
         running = await stack.enter_async_context(running_link(settings, report))
         if metrics_port is not None:
@@ -174,6 +179,9 @@ async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
 
 def _directories(directory: str | None) -> list[Path]:
     """Return the given directory, or those of the links that run with their default directory or were killed."""
+    from actors.edge.control import SOCKET_FILE
+    from actors.links.running import links_directory
+
     found = [Path(directory)] if directory else sorted(one.parent for one in links_directory().glob(f"*/{SOCKET_FILE}"))
     if not found:
         raise CommandFailure(f"no link runs with data in {links_directory()}; for another place, name its DIRECTORY")
@@ -198,6 +206,8 @@ def status(ctx: click.Context, directory: str | None, as_json: bool, max_cut: fl
     Exit code 1 if a link does not run, has been cut for longer than --max-cut, has lost a reading within a day, or has
     a problem such as a full disk.
     """
+    from actors.edge.control import NoUplink, UplinkReport, uplink_report
+
     reports: dict[str, UplinkReport | None] = {}
     for one in _directories(directory):
         try:
