@@ -19,6 +19,7 @@ from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.logs import Info, announce, logging_to_stderr, report
+from actors.startup.run_files import running
 from cluster.config import Config, load_config
 from cluster.uplink.settings import BrokerSettings
 
@@ -143,6 +144,15 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
         await broker.serve_forever()
 
 
+def _uplink_directory(config_path: str | None) -> Path:
+    """Return the chosen cluster's data directory. By default, prefer the only running broker that has an uplink."""
+    from actors.edge.control import SOCKET_FILE
+
+    found = [] if given_config(config_path) else [one.config.directory for one in running()]
+    edges = [directory for directory in found if (directory / SOCKET_FILE).exists()]
+    return edges[0] if len(edges) == 1 else chosen_config(config_path).directory
+
+
 @edge.command(short_help="Show the uplink, the outbox and the counters.")
 @cluster_option
 @json_option
@@ -156,7 +166,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
     """
     from actors.edge.control import uplink_report
 
-    found = uplink_report(chosen_config(config_path).directory)
+    found = uplink_report(_uplink_directory(config_path))
     click.echo(msgspec.json.format(msgspec.json.encode(found)) if as_json else "\n".join(found.lines()))
     ctx.exit(0 if found.is_healthy(max_cut) else 1)
 
@@ -165,7 +175,7 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
 @cluster_option
 def sent(config_path: str | None) -> None:
     """Print the last 100 readings that the running uplink has sent, as they left, as JSON lines."""
-    print_readings(chosen_config(config_path).directory, "sent")
+    print_readings(_uplink_directory(config_path), "sent")
 
 
 @edge.command(short_help="Print or retry the readings that upstream has refused.")
@@ -173,7 +183,7 @@ def sent(config_path: str | None) -> None:
 @retry_option
 def refused(config_path: str | None, retry: bool) -> None:
     """Print the readings that upstream has refused, before the privacy rules and with the reason, as JSON lines."""
-    print_readings(chosen_config(config_path).directory, "retry" if retry else "refused")
+    print_readings(_uplink_directory(config_path), "retry" if retry else "refused")
 
 
 def print_readings(directory: Path, request: str) -> None:

@@ -187,6 +187,7 @@ async def test_an_edge_is_listed_upstream_while_it_is_connected(tmp_path, send):
         async with edge(write(tmp_path, upstream=city.url, outbox={"send": send})):
             what, card = await anext(changes)
             assert (what, card.details["edge"], card.details.keys()) == ("added", "house", {"edge", "cut_s"})
+            assert (await asyncio.to_thread(invoke, "status")).output.startswith("house -> ")  # of the two that run
         assert await anext(changes) == ("removed", card)
 
 
