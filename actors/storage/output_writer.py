@@ -82,6 +82,7 @@ def tidy_settings(config: Config) -> TidySettings:
         output.retention_age_s,
         output.retention_bytes,
         output.grace_s,
+        budget_bytes=output.budget_bytes,
     )
 
 
@@ -397,8 +398,10 @@ class OutputWriter:
 
     def _tidy(self) -> None:
         tidying = self._writer.tidying
-        known, merged = set(tidying.left), tidying.merged
+        known, merged, notice = set(tidying.left), tidying.merged, tidying.budget_notice
         tidying.step(self._time_s())
+        if tidying.budget_notice != notice:
+            log.warning("matched output of slot %d: %s", self._writer.slot, tidying.budget_notice)
         if tidying.merged > merged:
             give_memory_back()
         for path, reason in tidying.left.items():

@@ -356,6 +356,8 @@ class OutputSettings(Settings, frozen=True):
     retention_age_s: Segments older than this are deleted. null keeps them. After a jump of the system clock, the new
     time is trusted only after ten minutes.
     retention_bytes: When an exit point's segments exceed this size, the oldest are deleted. null keeps them.
+    budget_bytes: Like `retention_bytes`, but it takes effect only once the rows that a release before 0.5.0 has written
+    have expired, so that an upgrade deletes nothing. The log reports when it is reached.
     grace_s: How long deleted and merged segments stay on disk, so that running readers can finish.
     endpoint: The address of an S3-compatible server, such as `https://storage.example:8333`. null uses
     `AWS_ENDPOINT_URL`, or else Amazon S3.
@@ -380,9 +382,10 @@ class OutputSettings(Settings, frozen=True):
     region: str | None = None
     credentials_file: str | None = None
     backlog_bytes: Positive = 256 << 20
+    budget_bytes: Positive | None = None
 
 
-LOCAL_OUTPUT = OutputSettings(path="output", all=True, retention_age_s=7 * 86_400, retention_bytes=8 << 30)
+LOCAL_OUTPUT = OutputSettings(path="output", all=True, retention_age_s=7 * 86_400, budget_bytes=8 << 30)
 """The output log settings that apply when there is no configuration file.
 
 They are the same as in configs/local.yaml.
