@@ -7,6 +7,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     background.py  lowers the scheduling priority of long computations
     child_process.py  runs the web and sink processes, and restarts them
     pausable.py    read-side backpressure for asyncio protocols
+    process_table.py  reads processes and their listening sockets
     mosquitto/     conversion of a Mosquitto configuration
     listener/      client sockets of a connection point: TCP, TLS and WebSocket
     storage/       the files that connection points, exit points and the coordinator write
@@ -16,12 +17,15 @@ and `supervision/` likewise loads `cluster_services.py`.
     startup/       checks before a start, the local Ray head, and the registry of running clusters
     launch.py      starts and stops a whole cluster (public)
     detached.py    starts, attaches to and stops a cluster that outlives `kittiwake up`
+    uplink/        the outbox on disk and the connections of an edge or a link
     edge/          a whole cluster in one process, without Ray
+    links/         the process behind `kittiwake link`
     reloading.py   applies a changed configuration file to a running cluster
     commands/      the subcommands of `kittiwake`
     cluster_services.py  what the coordinator of a cluster with a store runs in place of `kittiwake up`
     web/           the web server for the live map and the console
     sinks/         the process that delivers to webhooks, Apprise, PostgreSQL and Kafka
+    ngsi/          the NGSI-v2 server
     demo/          the self-checking run behind `kittiwake demo`
     cli.py         the `kittiwake` entry point (public)
 

@@ -14,7 +14,7 @@ from actors.commands.choosing import given_config, named_config, running_in, the
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, plural
 from actors.commands.running import run
-from actors.startup.process_table import started_at
+from actors.process_table import started_at
 from actors.startup.run_files import Running, is_process, read_run_file, run_path, running
 from actors.startup.services import Service, service_of, stay_ended
 from cluster.config import Config

@@ -9,6 +9,5 @@ run_files      the registry of the clusters that run on this machine
 addresses      the addresses at which clients reach a running cluster
 run_record     finds a detached cluster through the store
 ray_facts      queries the nodes of a Ray cluster, and ends its actors
-process_table  reads processes and their listening sockets
 services       detects and stops systemd services
 """

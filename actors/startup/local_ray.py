@@ -26,8 +26,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from actors.process_table import Listener, listeners, with_descendants
 from actors.startup import interrupting
-from actors.startup.process_table import Listener, listeners, with_descendants
 from cluster.errors import KittiwakeError
 from cluster.loopback import is_loopback
 

@@ -19,8 +19,8 @@ from pathlib import Path
 
 from actors.listener.acceptor import addresses_of
 from actors.listener.certificate_files import TlsOptions, read_certificate
+from actors.process_table import command_of, listeners, parents
 from actors.runtime.lane_sockets import lane_context
-from actors.startup.process_table import command_of, listeners, parents
 from actors.startup.run_files import is_process, read_run_file, running
 from actors.storage.database import lock_left_at
 from actors.storage.locks import UNSUPPORTED

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from actors.startup.process_table import started_at
+from actors.process_table import started_at
 from cluster.config import Config, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 

@@ -14,8 +14,8 @@ import signal
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
+from actors.process_table import command_of
 from actors.runtime.shell import Shell
-from actors.startup.process_table import command_of
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.storage.store import StateStore

@@ -28,7 +28,7 @@ import yaml
 from aiohttp import web
 
 from actors.commands.admin_client import open_admin
-from actors.startup.process_table import command_of
+from actors.process_table import command_of
 from actors.storage.users_file import write_users
 from bench.common.environment import environment
 from bench.common.printing import show

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from actors.startup.process_table import listeners, with_descendants
+from actors.process_table import listeners, with_descendants
 from bench.common.process import started_at
 from cluster.config import Timing
 

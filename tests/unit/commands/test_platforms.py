@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from actors.startup import process_table
+from actors import process_table
 from tests.manual import ROOT
 from tests.unit.conversation import conversation
 
@@ -16,7 +16,7 @@ LIKE_MACOS = """
 import mmap, os, select, socket
 os.process_cpu_count = os.cpu_count
 del os.fdatasync, os.sched_getaffinity, select.epoll, socket.TCP_USER_TIMEOUT, mmap.MADV_NOHUGEPAGE
-from actors.startup import process_table
+from actors import process_table
 process_table.HAS_PROC = False
 """
 LIKE_WINDOWS = """

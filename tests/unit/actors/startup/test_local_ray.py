@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from actors.process_table import Listener, listeners
 from actors.startup import local_ray as module
 from actors.startup.interrupting import BrokenOff
 from actors.startup.local_ray import end_tree
-from actors.startup.process_table import Listener, listeners
 from bench.common.process import started_at
 from cluster.errors import KittiwakeError
 
