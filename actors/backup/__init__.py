@@ -4,6 +4,7 @@ databases    copies the SQLite files as they all were at one instant
 store        exports a store in PostgreSQL as a data directory
 output       copies the matched output
 references   finds and rewrites the paths in the configuration and in the files that it names
+sessions     gives the restored durable sessions new identities
 archive      the backup's file format: writes, verifies and extracts it
 making       `kittiwake backup`
 restoring    `kittiwake restore`

@@ -13,7 +13,7 @@ import zipfile
 import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Annotated, Final
 
 import msgspec
 
@@ -34,7 +34,7 @@ class BackupError(KittiwakeError):
 
 
 class Member(msgspec.Struct, frozen=True):
-    bytes: int
+    bytes: Annotated[int, msgspec.Meta(ge=0)]
     sha256: str
 
 
@@ -109,6 +109,8 @@ class ArchiveReader:
         if (found := msgspec.json.decode(text, type=_Versioned).format) > FORMAT:
             raise BackupError(f"{path}: {newer_format(found, FORMAT)}")
         self.index = msgspec.json.decode(text, type=Index)
+        if CONFIG_FILE not in self.index.files:
+            raise BackupError(f"{path} is damaged: it has no {CONFIG_FILE}")
         for name in self.index.files:
             if not name.isprintable() or not {"", ".", ".."}.isdisjoint(name.split("/")):
                 raise BackupError(f"{path} is damaged: {name!r} is not a path inside a data directory")

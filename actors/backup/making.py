@@ -71,6 +71,10 @@ def _check_target(file: Path, replaces: bool) -> None:
         raise BackupError(f"{file} exists; choose another name, or replace the file with --force")
     if file.exists() and not file.is_file():
         raise BackupError(f"{file} is not a regular file")
+    if file.exists():
+        with file.open("rb") as former:
+            if former.read(2) not in (b"", b"PK"):
+                raise BackupError(f"{file} is not a ZIP archive, so --force does not replace it; choose another name")
 
 
 def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, folder: Path, with_output: bool) -> None:

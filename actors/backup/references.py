@@ -86,8 +86,10 @@ class ReferencedFiles:
 
 
 def with_data_directory(text: bytes, directory: Path) -> bytes:
-    """Return the text of a configuration with this `data_directory`."""
+    """Return the text of a configuration with this `data_directory`, which also holds its users and its output."""
     source = Path("the backup's configuration")
+    # An edited backup could name another cluster's output or store, whose data retention would then delete.
+    text = rewritten(text, source, _RESTORED.get)
     decoded, root = _parsed(text, source)
     if any(keys == "data_directory" for keys, _ in _scalars(root, "")):
         return rewritten(text, source, lambda keys, old: str(directory) if keys == "data_directory" else old)

@@ -10,6 +10,7 @@ from typing import Final
 
 from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupError, Index, open_archive, sync_folder
 from actors.backup.references import with_data_directory
+from actors.backup.sessions import rename_sessions
 from cluster.config import USERS_FILE
 
 STAGING: Final = ".restoring"
@@ -26,6 +27,7 @@ def restore_backup(file: Path, directory: Path) -> Index:
         staging.mkdir(mode=0o700)
         try:
             _extract(archive, staging, directory)
+            rename_sessions(staging)
             _check_empty(directory, STAGING)
             directory.chmod(0o700)
             # Users first and the configuration last, so that an interrupted restore cannot start an open broker.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import json
 import os
 import shutil
+import socket
 import stat
 import zipfile
 from pathlib import Path
@@ -28,6 +30,7 @@ from cluster.output.disk import LocalDisk
 from cluster.output.verify import verify
 from tests.edge_broker import write_users
 from tests.unit.commands.test_cli import kittiwake
+from tests.unit.conversation import conversation
 
 BUSY = """
 data_directory: data
@@ -206,6 +209,8 @@ def repacked(backup, change):
         (None, "damaged or incomplete"),
         (lambda members, _: members.pop("coordinator.db"), "coordinator.db"),
         (lambda members, _: members.update({"privacy.salt": b"other"}), "privacy.salt does not match"),
+        (lambda _, index: index["files"].pop("broker.yaml"), "has no broker.yaml"),
+        (lambda _, index: index["files"]["users.yaml"].update(bytes=-1), ">= 0"),
         (lambda _, index: index.update(format=99), "newer Kittiwake"),
         (lambda _, index: index["files"].update({"../x": index["files"]["users.yaml"]}), "not a path inside"),
     ],
@@ -244,3 +249,42 @@ def test_a_cluster_without_a_valid_file_gets_its_running_settings(backup, tmp_pa
     assert "the running cluster's settings" in note
     restore_backup(backup, tmp_path / "new")
     assert load_config(tmp_path / "new/broker.yaml").client_port.tls.key == str(tmp_path / "new/files/server.key")
+
+
+def test_force_replaces_nothing_but_an_archive(backup, tmp_path):
+    file = tmp_path / "original" / "broker.yaml"
+    result = kittiwake("backup", str(file), "--config", str(file), "--force")
+    assert (result.exit_code, file.read_text().startswith("# Our fleet")) == (1, True)
+
+
+def test_an_edited_backup_cannot_name_another_output(tmp_path):
+    (tmp_path / "a.yaml").write_bytes(with_data_directory(b"output: {path: /srv/other}", tmp_path))
+    assert load_config(tmp_path / "a.yaml").output.path == "output"
+
+
+@conversation
+async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_restored_cluster(tmp_path):
+    file = tmp_path / "a.yaml"
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        file.write_text(
+            f"data_directory: a\nclient_port: {{port: {free.getsockname()[1]}}}\nmetrics: {{enabled: false}}"
+        )
+
+    async def publish(url, *numbers):
+        async with connect(url) as truck:
+            await truck.publish_many([{"n": n} for n in numbers])
+
+    async with contextlib.AsyncExitStack() as stack:
+        async with single_process_broker(load_config(file)) as broker:
+            office = await stack.enter_async_context(connect(broker.url, client_id="office", durable=True))
+            stream = await office.subscribe("exists n")
+            await publish(broker.url, 1)
+            await asyncio.to_thread(make_backup, broker.config, file, tmp_path / "b.zip")
+            await publish(broker.url, 2, 3, -1)
+            assert await numbers_until_end(stream) == [1, 2, 3]
+        restore_backup(tmp_path / "b.zip", tmp_path / "b")
+        async with single_process_broker(load_config(tmp_path / "b/broker.yaml")) as broker:
+            await publish(broker.url, 4, 5, 6, 7, -1)
+            assert await numbers_until_end(stream) == [1, 4, 5, 6, 7]
+            assert office.sessions_lost == 1
+            await office.close()
