@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,6 +24,8 @@ _FIELDS: Final = {
     **dict.fromkeys(("password", "passwd", "pass", "pwd", "secret", "passwort", "contraseña"), "password"),
 }
 """The columns that are not attributes. An attribute is stored in clear, so a password has many spellings."""
+_CREDENTIAL: Final = re.compile(r"passw|passphrase|kennwort|contraseña|(^|[_-])(pwd|secret|token|api[_-]?key)($|[_-])")
+"""Matches the other columns that probably hold a credential, such as `MQTT password`."""
 _TRUTH: Final = {"true": True, "yes": True, "1": True, "x": True, "false": False, "no": False, "0": False, "": False}
 
 
@@ -64,6 +67,9 @@ def read_user_table(path: Path, options: TableOptions, name_column: str | None) 
                 raise ValueError("is listed twice, with different values")
         except ValueError as error:
             errors.append(f"{path}: user {count} of the list, {str(cells.get(fields['name'], ''))[:64]!r}: {error}")
+    if not errors:
+        as_written = CsvFile(path, dataclasses.replace(options, text=tuple(one.name for one in columns)))
+        errors += (f"{path}: {one}" for one in _merged_values(as_written, rows, fields["name"], attributes))
     notes = table.report.notes
     errors += map(str, (*table.report.troubles, *(note for kind, note in notes.items() if kind == "joined")))
     if errors or not rows:
@@ -81,6 +87,25 @@ def listed(errors: list[str]) -> str:
     return "\n".join(errors[:ERRORS_SHOWN] + [f"and {more} more errors"] * (more > 0))
 
 
+def _merged_values(
+    as_written: CsvFile, rows: dict[str, UserRow], name_column: str, attributes: dict[str, str]
+) -> Iterable[str]:
+    """Report the columns in which different cells are the same number, which would give two customers one identity."""
+    spellings: dict[tuple[str, AttributeValue], object] = {}
+    errors: dict[str, str] = {}
+    for cells in as_written:
+        row = rows.get(str(cells.get(name_column)))
+        for name, value in row.attributes.items() if row else ():
+            column = attributes[name]
+            text = cells.get(column)
+            if not isinstance(value, str) and (other := spellings.setdefault((name, value), text)) != text:
+                errors[name] = (
+                    f"{other!r} and {text!r} in the column {column!r} are the same number; "
+                    "write them alike, or keep them apart by naming the column with --text"
+                )
+    return errors.values()
+
+
 def _key(column: str) -> str:
     """Return a column's name as an attribute's name: `Customer ID` becomes `customer_id`."""
     return "_".join(re.findall(r"[\w-]+", column.lower()))
@@ -93,6 +118,11 @@ def _meanings(path: Path, columns: list[str], name_column: str | None) -> tuple[
         key = _FIELDS.get(_key(column), _key(column))
         if reason := attribute_error(key, column):
             raise ReadingsError(f"{path}: the column {column[:80]!r}: {reason}")
+        if key not in _FIELDS and _CREDENTIAL.search(key):
+            raise ReadingsError(
+                f"{path}: the column {column!r} would become an attribute, which is stored in clear; "
+                "call it `password` if it has the users' passwords, and otherwise rename or remove it"
+            )
         if by_key.setdefault(key, column) != column:
             raise ReadingsError(f"{path}: the columns {by_key[key]!r} and {column!r} both mean {key}; rename one")
     named = next((key for key in (NAME_COLUMNS if name_column is None else [_key(name_column)]) if key in by_key), None)

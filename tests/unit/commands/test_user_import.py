@@ -96,3 +96,16 @@ def test_ten_thousand_users_are_imported_and_updated(path):
         text = "user,customer\n" + "".join(f"truck-{number},{customer}\n" for number in range(10_000))
         assert imported(path, text, "--role", "publisher", "--update").exit_code == 0
     assert [one.attributes for one in read_users(path).users.values()] == [{"customer": "globex"}] * 10_000
+
+
+@pytest.mark.parametrize("column", ["MQTT Password", "device-token", "API key"])
+def test_a_credential_is_never_stored_as_an_attribute(path, column):
+    result = imported(path, f"user,{column}\nt1,hunter2hunter2\n", "--role", "publisher")
+    assert (result.exit_code, "stored in clear" in result.stderr, path.exists()) == (1, True, False)
+
+
+def test_two_customers_do_not_become_one_number(path):
+    text = "user,customer\na,1.1\nb,1.10\n"
+    assert "are the same number" in imported(path, text, "--role", "publisher").stderr
+    imported(path, text, "--role", "publisher", "--text", "customer")
+    assert [one.attributes["customer"] for one in read_users(path).users.values()] == ["1.1", "1.10"]
