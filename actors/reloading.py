@@ -99,7 +99,11 @@ def describe_file(path: str | None) -> ConfigFile:
 
 
 def _file_fingerprints(config: Config, path: str | None) -> dict[str, str]:
-    return fingerprints(msgspec.to_builtins(config) | msgspec.to_builtins(load_edge_settings(path)))
+    document = msgspec.to_builtins(config) | msgspec.to_builtins(load_edge_settings(path))
+    if config.autoscaler is not None:
+        with contextlib.suppress(ConfigError):  # reported when the policy is loaded
+            document["the scaling policy"] = repr(read_yaml(config.autoscaler))
+    return fingerprints(document)
 
 
 def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> Plan:
@@ -118,6 +122,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
 
         former = running if cluster.is_detached else fingerprints(run.settings or {})
         written = fingerprints(msgspec.to_builtins(with_policy(config)[0]))
+        if cluster.is_detached:  # each machine has its own
+            written["data_directory"] = former["data_directory"]
     if config.mqtt.devices is not None:
         from cluster.readings.devices import with_devices  # slow to import
 
@@ -138,9 +144,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         return is_live(key) and not (has_uplink and is_compiled)
 
     changed = differing(running, wanted)
-    edited += [
-        key for key in changed if key in PAYLOAD_KEYS and key not in edited
-    ]  # the device table is not in the file
+    # The device table is not in the file.
+    edited += [key for key in changed if key in PAYLOAD_KEYS and key not in edited]
     return Plan(config, list(filter(can_apply, changed)), [key for key in edited if not can_apply(key)])
 
 
@@ -200,8 +205,10 @@ async def difference_lines(cluster: Config, path: str) -> list[str]:
     """Return the lines in which `kittiwake status` reports that the file differs from the running cluster."""
     try:
         plan = await plan_reload(cluster, path)
-    except KittiwakeError as error:
+    except ConfigError as error:
         return [f"the configuration file cannot be reloaded: {error}"]
+    except KittiwakeError as error:
+        return [f"{path} could not be compared with the running cluster: {error}"]
     return [
         f"{path} differs from the running cluster in {listed(keys, 8)}; {advice}"
         for keys, advice in ((plan.live, "`kittiwake reload` applies that"), (plan.restart, "that needs a restart"))

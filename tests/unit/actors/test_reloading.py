@@ -29,6 +29,7 @@ from actors.startup.local_ray import UnsuitableRay
 from actors.storage.store import CoordinatorStore, store_path
 from cluster import connect
 from cluster.config import load_config
+from cluster.config.changes import differing
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
 from tests.selection import slow
@@ -149,6 +150,30 @@ async def test_limits_reach_running_and_new_processes_until_the_next_start(path)
     with contextlib.closing(CoordinatorStore(store_path(broker.config.directory))) as store:
         assert Coordinator(broker.config, *store.read()).reloads.config.durable.sessions == 1
         assert Coordinator(broker.config, *store.read(), cold=True).reloads.config.durable.sessions == 0
+
+
+@conversation
+async def test_lowered_queue_limits_keep_a_durable_backlog_flowing(path):
+    async with (
+        serving(path) as broker,
+        connect(broker.url) as truck,
+        connect(broker.url, client_id="office", durable=True, receive_window=16) as office,
+    ):
+        stream = await office.subscribe("exists n")
+        await truck.publish_many([{"n": n} for n in range(500)])
+        write(path, flow={"queue_messages": 8}, durable={"queue_messages": 2000})
+        assert "flow.queue_messages" in await kittiwake("reload")
+        publishing = asyncio.ensure_future(truck.publish_many([{"n": n} for n in range(500, 700)]))
+        assert [(await anext(stream)).attributes["n"] for _ in range(700)] == list(range(700))
+        await publishing
+
+
+def test_an_edit_inside_the_scaling_policy_needs_a_restart(path):
+    write(path, autoscaler="policy.yaml")
+    path.with_name("policy.yaml").write_text("metrics_interval_s: 1\n")
+    started = module.describe_file(str(path))
+    path.with_name("policy.yaml").write_text("metrics_interval_s: 2\n")
+    assert differing(started.fingerprints, module.describe_file(str(path)).fingerprints) == ["the scaling policy"]
 
 
 @conversation
