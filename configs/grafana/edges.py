@@ -6,7 +6,7 @@ from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import EDGES, greatest, grown, rate
 
 BY = "cluster, direction"
-UPLINK = "{{cluster}} {{direction}}"
+UPLINK = "{{cluster}} ({{direction}}stream)"
 NOBODY = "no edge or link is scraped"
 
 
