@@ -245,7 +245,8 @@ def test_panels_are_drawn(watched: tuple[Prometheus, render.Window], tmp_path: P
     assert [path.stem for path in written] == sorted(path.stem for path in render.FOLDER.glob("*.json"))
     for path in written:
         assert path.read_bytes().startswith(b"\x89PNG")
-        assert path.stat().st_size > 50_000, f"{path.name} is nearly empty"
+        if path.stem != "edges":  # this cluster has no uplink
+            assert path.stat().st_size > 50_000, f"{path.name} is nearly empty"
 
 
 def test_the_committed_configuration_is_what_ran() -> None:
