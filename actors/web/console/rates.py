@@ -1,23 +1,20 @@
-"""Computes the console's rates, so that the cluster's rate and those of its layers agree.
+"""Computes the console's rates from the counters of each process.
 
 The coordinator's rates cover each process's last report interval, and the processes report at different moments. A
 publisher that sends one batch per second then has two batches in one process's interval, and one in the others'. The
-console therefore averages over WINDOW_S, and divides the cluster's rate among the processes of a layer by their shares.
-A layer that really is behind, or is catching up, keeps its own rate.
+console therefore averages over WINDOW_S, in which one such batch makes a difference of 3 %. No rate is adjusted to fit
+another, so a layer that falls behind shows it.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from cluster.admin import Document
 from cluster.messages import CONNECTION_POINT
 
-WINDOW_S: Final = 10
-TOLERANCE: Final = 0.25
-"""The relative difference between two layers that one more batch in either's window can explain."""
+WINDOW_S: Final = 30
 
 Totals = dict[tuple[str, int, int], Document]
 """The `totals` of each member of a status document, by layer, slot and restart number."""
@@ -37,20 +34,14 @@ def totals_of(status: Document) -> Totals:
 
 def rates_of(status: Document, earlier: Sequence[Totals]) -> Rates:
     """Return the rates in a status document, averaged since the `earlier` totals, which are oldest first."""
-    layers: defaultdict[tuple[str, int | None], dict[tuple[str, int], float]] = defaultdict(dict)
-    notifications = 0.0
+    slices: dict[tuple[str, int], float] = {}
+    accepted = notifications = 0.0
     for member in status["members"]:
         if member["state"] != "lost" and (rate := _rate(member, "publications", earlier)) is not None:
-            # Every partition of the matchers gets all publications, so each counts as a layer.
-            layers[member["layer"], member.get("partition")][member["layer"], member["slot"]] = rate
+            slices[member["layer"], member["slot"]] = round(rate, 1)
             if member["layer"] == CONNECTION_POINT:
+                accepted += rate
                 notifications += _rate(member, "notifications", earlier) or 0.0
-    accepted = sum(layers[CONNECTION_POINT, None].values(), 0.0)
-    slices: dict[tuple[str, int], float] = {}
-    for rates in layers.values():
-        total = sum(rates.values())
-        factor = accepted / total if abs(total - accepted) < TOLERANCE * max(total, accepted) else 1.0
-        slices |= {process: round(rate * factor, 1) for process, rate in rates.items()}
     return Rates(round(accepted, 1), round(notifications, 1), slices)
 
 
