@@ -53,6 +53,28 @@ async def test_each_visitor_sees_its_own_on_the_map_in_history_downloads_and_sou
                 assert (answer.headers["Cache-Control"] == "no-store") == (user is not None)
 
 
+async def test_a_truck_that_changes_customer_leaves_its_past_and_its_alarms_behind(tmp_path):
+    async with fleet_of(tmp_path, STORED, quantities=["temp", "door"]) as fleet:
+        await fleet.boss.define("warm", WARM)
+        own = {
+            user: truck(f"{user}-1", temp, truck="T1", door=user, time=time.time() - 100 + temp)
+            for user, temp in (("acme", 9), ("bolt", 10))
+        }
+        await fleet.boss.publish_many(own.values())
+        visits = {user: await fleet.visitor(user) for user in own}
+        for user, http in visits.items():
+            temp = own[user]["temp"]
+            await json_when(http, chart("T1"), lambda found, temp=temp: found["values"] == [temp])
+            track = await (await http.get("/track?station=T1")).json()
+            assert [place for _, *place in track["positions"]] == [[own[user]["lat"], own[user]["lon"]]]
+            assert [state for _, changes in track["states"] for _, state in changes] == [user]
+            alarms = await json_when(http, "/conditions", lambda found: found["active"])
+            assert [one["values"] for one in alarms["active"] + alarms["ended"]] == [{"temp": temp}]
+        await fleet.boss.retire(customer="acme", truck="T1")
+        await json_when(visits["acme"], "/conditions", lambda found: not found["active"])
+        assert (await (await visits["bolt"].get("/conditions")).json())["active_count"] == 1
+
+
 async def test_the_first_login_shows_a_truck_that_only_the_history_knows(tmp_path, monkeypatch):
     monkeypatch.setattr("actors.web.feed.HISTORY_LAG_S", 3600)
     write(tmp_path, [truck("acme-1", 5), truck("bolt-2", 5)])
