@@ -11,6 +11,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     mosquitto/     conversion of a Mosquitto configuration
     listener/      client sockets of a connection point: TCP, TLS and WebSocket
     storage/       the files that connection points, exit points and the coordinator write
+    backup/        backs up a running cluster, and restores it
     monitoring/    Prometheus endpoints and their service discovery
     runtime/       the shell that runs one state machine on an event loop, and the lanes to its peers
     supervision/   the Ray actors, and how they are started, monitored and replaced

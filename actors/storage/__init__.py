@@ -23,6 +23,7 @@ recording      the autoscaler's recorded signals
 users_file     reads, writes and watches users.yaml
 stored_users   keeps users.yaml in the store
 shared_store   the documents that all machines share through the store
+ngsi_key       the key with which the NGSI server encrypts its subscriptions
 full_disk      detects a full disk
 waiting        makes writers wait for disk space or for the store
 locks          the errors of file systems without locks

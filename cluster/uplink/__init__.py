@@ -2,7 +2,7 @@
 
 `kittiwake edge --upstream` and `kittiwake link` share it. `actors/uplink/` provides the sockets and the disk.
 
-    reading       a reading on its way, and the interface of the privacy rules
+    reading       a reading in transit, and the interface of the privacy rules
     settings      the settings of the connections and of the outbox
     ends          the interfaces of the broker that is read and the broker that is written
     client        what the two ends share if they speak Kittiwake's protocol
@@ -11,6 +11,7 @@
     interest      what the destination wants, and what it wanted before an outage
     forms         converts a reading between its received, stored and sent forms
     dating        corrects the times of a gateway whose clock is wrong
+    privacy/      the rules that decide what may leave a site
     store         what the outbox keeps on disk, and the interface of the disk
     outbox        the waiting and the numbered readings, and their limits
     machine       the uplink itself, which connects all of these

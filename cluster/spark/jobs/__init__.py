@@ -8,6 +8,7 @@ A job module has pure DataFrame transformations and two entry points: `batch(log
     tables    stores result tables
     readings  extracts sensor readings from the log
     averages  hourly, daily and yearly means
+    excursions  single readings beyond their limits, and the time out of range
     closing   watermarks for streaming windows
     facts, charts, svg, page    the data, charts and HTML of the report
 """
