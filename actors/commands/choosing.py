@@ -28,6 +28,12 @@ def given_config(path: str | None) -> str | None:
     return path or os.environ.get(CONFIG_VARIABLE) or None
 
 
+def given_file(path: str | None) -> str | None:
+    """Return the result of `given_config` if it names a file, and not a running cluster."""
+    given = given_config(path)
+    return given if given is not None and Path(given).expanduser().is_file() else None
+
+
 def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True) -> Config:
     """Return the configuration of the selected cluster, or the defaults if none is named or running.
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from actors.commands.choosing import chosen_config, given_config
+from actors.commands.choosing import chosen_config, given_config, given_file
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
@@ -60,8 +60,7 @@ def _cluster_of(config_path: str | None) -> Config:
 
 def file_of(cluster: Config, config_path: str | None) -> str | None:
     """Return --config if it names a file, or else the file with which the cluster was started, if that is known."""
-    given = given_config(config_path)
-    if given is not None and Path(given).expanduser().is_file():
+    if (given := given_file(config_path)) is not None:
         return str(Path(given).expanduser())
     found = running_at(cluster.directory)
     return None if found is None or found.run.file is None else found.run.file.path

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 import time
-from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
-from actors.commands.choosing import chosen_config, given_config, named_config
+from actors.commands.choosing import chosen_config, given_file, named_config
 from actors.commands.failures import CommandFailure
 from actors.commands.operations import duration, table
 from actors.commands.options import cluster_option, json_option, plural
@@ -92,7 +91,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
     from cluster.client.core.attributes import AttributePacker
 
     config = chosen_config(config_path)
-    sinks = config.sinks if _configuration_file(config_path) else sinks_in_use(config)
+    sinks = config.sinks if given_file(config_path) else sinks_in_use(config)
     if name not in sinks:
         raise CommandFailure(f"there is no sink {name!r}; the configuration has {', '.join(sinks) or 'none'}")
     try:
@@ -125,7 +124,7 @@ def reload(config_path: str | None) -> None:
     from actors.commands.admin_client import open_admin
     from actors.sinks.supervisor import request_reload, wait_for_start
 
-    path = _configuration_file(config_path)
+    path = given_file(config_path)
     if path is None:
         raise click.UsageError("name the configuration file with --config FILE")
     config = named_config(path)
@@ -164,9 +163,3 @@ def prune(config_path: str | None) -> None:
         raise CommandFailure("a sink is still connected or moving, or a connection point is down; repeat the command")
     if not result["ended"]:
         click.echo("no removed sink has a queue")
-
-
-def _configuration_file(config_path: str | None) -> str | None:
-    """Return --config if it names a file, and not a running cluster."""
-    path = given_config(config_path)
-    return path if path is not None and Path(path).expanduser().is_file() else None
