@@ -33,7 +33,7 @@ class BackupError(KittiwakeError):
     code = "backup"
 
 
-class Member(msgspec.Struct, frozen=True):
+class ArchivedFile(msgspec.Struct, frozen=True):
     bytes: Annotated[int, msgspec.Meta(ge=0)]
     sha256: str
 
@@ -51,7 +51,7 @@ class Index(msgspec.Struct):
     """When the databases were copied, in ISO 8601."""
     notes: list[str]
     """What the backup lacks."""
-    files: dict[str, Member]
+    files: dict[str, ArchivedFile]
     """The files by their path below the restored data directory."""
 
     @property
@@ -72,7 +72,7 @@ class ArchiveWriter:
 
     def __init__(self, archive: zipfile.ZipFile) -> None:
         self._archive = archive
-        self.files: dict[str, Member] = {}
+        self.files: dict[str, ArchivedFile] = {}
 
     def add(self, name: str, chunks: Iterable[bytes]) -> int:
         """Add a file, and return its CRC-32."""
@@ -85,7 +85,7 @@ class ArchiveWriter:
                 member.write(chunk)
                 digest.update(chunk)
         written = self._archive.getinfo(name)
-        self.files[name] = Member(written.file_size, digest.hexdigest())
+        self.files[name] = ArchivedFile(written.file_size, digest.hexdigest())
         return written.CRC
 
     def add_file(self, name: str, path: Path) -> None:

@@ -36,7 +36,7 @@ RECONNECT_S: Final = 1.0
 LONGEST_TIMEOUT_S: Final = 1800.0
 
 
-class Subscriptions(Protocol):
+class SubscriptionHolder(Protocol):
     """What a queue needs from the holder of the subscriptions."""
 
     config: Config
@@ -52,7 +52,7 @@ class Subscriptions(Protocol):
 class Queue(Destination):
     """A durable session, and the task that sends its notifications to the current URLs of their subscriptions."""
 
-    def __init__(self, name: str, subscriptions: Subscriptions) -> None:
+    def __init__(self, name: str, subscriptions: SubscriptionHolder) -> None:
         self.give_up_s = subscriptions.config.ngsi.give_up_s
         self._name = name
         self._subscriptions = subscriptions

@@ -37,7 +37,7 @@ START_S = 20.0
 """How long to wait for the sinks to subscribe."""
 
 
-class Reloaded(msgspec.Struct):
+class ReloadedSinks(msgspec.Struct):
     run: str
     """A hash of the secret of the cluster's run."""
     revision: str
@@ -51,7 +51,7 @@ def _run_id(run: RunFile) -> str:
 def request_reload(config: Config, sinks: dict[str, Sink]) -> str:
     """Give a running cluster new sinks, and return the revision that they will report. Raises KittiwakeError."""
     run = locate(config) if config.is_detached else read_run_file(config)
-    reloaded = Reloaded(_run_id(run), secrets.token_hex(4), sinks)
+    reloaded = ReloadedSinks(_run_id(run), secrets.token_hex(4), sinks)
     if config.is_detached:
         with open_store(config) as store:
             store.documents.put(RELOADED, msgspec.json.encode(reloaded))
@@ -73,7 +73,7 @@ def reloaded_sinks(config: Config) -> dict[str, Sink] | None:
     """Return the sinks of the latest reload, or None if there has been none in this run. Raises KittiwakeError."""
     run = locate(config) if config.is_detached else read_run_file(config)
     document = read_document(config, RELOADED) if config.is_detached else _read_file(config)
-    wanted = _wanted(document, Reloaded(_run_id(run), "", {}))
+    wanted = _wanted(document, ReloadedSinks(_run_id(run), "", {}))
     return wanted.sinks if wanted.revision else None
 
 
@@ -112,7 +112,7 @@ async def supervise_sinks(
     async with contextlib.AsyncExitStack() as process:
         while True:
             with contextlib.suppress(KittiwakeError, OSError):  # the store or the coordinator is unavailable
-                wanted = _wanted(await read_reloaded(), Reloaded(run_id, "", config.sinks))
+                wanted = _wanted(await read_reloaded(), ReloadedSinks(run_id, "", config.sinks))
                 if wanted.revision != revision:
                     changes = (await admin.configuration(with_changes=True))["changes"] if wanted.revision else {}
                     await process.aclose()
@@ -140,9 +140,10 @@ async def _log_removed(admin: Admin, sinks: dict[str, Sink], log: Callable[[str]
     return True
 
 
-def _wanted(document: bytes | None, configured: Reloaded) -> Reloaded:
+def _wanted(document: bytes | None, configured: ReloadedSinks) -> ReloadedSinks:
     with contextlib.suppress(msgspec.DecodeError):  # left by another version, and therefore by another run
-        if document is not None and (reloaded := msgspec.json.decode(document, type=Reloaded)).run == configured.run:
+        reloaded = None if document is None else msgspec.json.decode(document, type=ReloadedSinks)
+        if reloaded is not None and reloaded.run == configured.run:
             return reloaded
     return configured
 

@@ -17,7 +17,7 @@ TRACK_MS: Final = DAY_MS
 """The longest time that a track covers."""
 
 
-class Past(NamedTuple):
+class StationPast(NamedTuple):
     """A station's stored measurements of one quantity, oldest first. Some may be hourly means."""
 
     measurements: list[Measurement]
@@ -32,10 +32,10 @@ class Track(NamedTuple):
     states: dict[str, list[Report]]
 
 
-def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict[str, Past]:
+def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict[str, StationPast]:
     """Return each station's recent readings (see `HistoryIndex.recent`), and its newest state."""
     timelines = index.timelines
-    found: defaultdict[str, Past] = defaultdict(lambda: Past([], []))
+    found: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], []))
     for station, _, value, time_s, latitude, longitude in index.recent(quantity, span_ms, most):
         found[station or ""].measurements.append(Measurement(time_s, value, *valid_place(latitude, longitude)))
     for station, (measurements, times_s) in found.items():

@@ -23,7 +23,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from actors.web.history.devices import Past, Track, changes_of, crossings_of, past_of, track_of
+from actors.web.history.devices import StationPast, Track, changes_of, crossings_of, past_of, track_of
 from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
 from actors.web.history.timelines import Report, Timeline
@@ -106,7 +106,7 @@ class History:
             self._warn(f"cannot be read: {error}")
             return []
 
-    async def past(self, quantity: str, seconds: int) -> dict[str, Past]:
+    async def past(self, quantity: str, seconds: int) -> dict[str, StationPast]:
         """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""
         try:
             return await self._read(lambda index: past_of(index, quantity, seconds * 1000, RECENT_MAX)) or {}
