@@ -218,7 +218,7 @@ async def difference_lines(cluster: Config, path: str) -> list[str]:
 
 @contextlib.contextmanager
 def ignoring_hangups() -> Iterator[None]:
-    """Ignore SIGHUP within the block. The processes that start meanwhile, such as Ray's, ignore it for good."""
+    """Ignore SIGHUP within the block. Processes started in the block, such as Ray's, ignore it permanently."""
     former = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         yield

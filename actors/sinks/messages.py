@@ -17,7 +17,7 @@ from cluster.wire.results import SCOPE_ATTRIBUTE
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
 MISSING = "?"
-"""Stands in a message for a value that the notification does not have."""
+"""The placeholder for a value that the notification does not have."""
 
 _PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")
 

@@ -28,7 +28,7 @@ _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 
 
 class WebhookDestination(Destination):
-    """The constructor raises ConfigError."""
+    """Posts notifications to a webhook. The constructor raises ConfigError."""
 
     def __init__(self, sink: str, settings: WebhookSink) -> None:
         self.give_up_s = settings.give_up_s

@@ -103,7 +103,7 @@ class RunningUplink:
         return await answer
 
     async def run(self) -> None:
-        """Take turns until cancelled."""
+        """Drive the uplink's state machine until cancelled."""
         loop, machine = asyncio.get_running_loop(), self._machine
         while True:
             self._wake.clear()

@@ -41,7 +41,7 @@ class WebChild(ChildProcess):
         self._news: dict[str, int] = {}
 
     async def update(self, config: Config) -> None:
-        """Take a reloaded configuration. The process restarts only if it is affected, because that ends all logins."""
+        """Apply a reloaded configuration. Restart the process only if it is affected: a restart ends all logins."""
         self.documents[0] = config
         if self._inputs != (inputs := _inputs_of(config)):
             self._inputs, self.url = inputs, self._url_of(config)

@@ -158,7 +158,7 @@ class ClientProtocol:
         self.former: FormerSession | None = None
         """During a migration, the session at the old connection point."""
         self.referral: Referral | None = None
-        """What the next login says about partner clusters, or None if the client must stay at this cluster."""
+        """The referral to send with the next login, or None if the client must stay at this cluster."""
         self.byes: Counter[str] = Counter()
         self.asked: list[str] = []
         """The addresses of a second migration that was requested while the first was still in progress."""
@@ -202,7 +202,7 @@ class ClientProtocol:
 
     @property
     def _referral_when_moving(self) -> Referral | None:
-        """A migrating client stays at its cluster. Only a connection that meters a partner still says so."""
+        """The referral to send during a migration: None, unless this connection meters a partner cluster."""
         return self.referral if self.referral is not None and self.referral.served_by else None
 
     def connection_lost(self) -> None:

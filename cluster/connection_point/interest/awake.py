@@ -49,7 +49,7 @@ class _Request:
 class _Lost:
     source: KnownSource
     end_ms: int | None = None
-    """When its lease is over; None until the next tick."""
+    """When the source's lease expires; None until the next tick."""
 
 
 class Awake:

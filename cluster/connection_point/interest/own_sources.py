@@ -68,7 +68,7 @@ class OwnSource:
     round: int = 0
     heard: int = 0
     lease_end_ms: int | None = 0
-    """When the source sends everything if it has not heard of `round`; None until the next tick."""
+    """When the source starts to send everything, unless it has received `round`; None until the next tick."""
     timers: set[int] = field(default_factory=set)
 
 

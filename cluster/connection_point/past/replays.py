@@ -159,7 +159,7 @@ class Replays:
             replay.asked_on, replay.reply = session.connection, None
 
     def holds(self, session: Session, number: int, done: frames.Done) -> bool:
-        """Take the answer to a subscription that the matchers have confirmed, if it must wait for the first read."""
+        """Hold back the reply to a confirmed subscription if it must wait for the first read."""
         replay = session.subscriptions.replays.get(number)
         if replay is None or replay.asked_on is None or replay.asked_on != session.connection:
             return False
@@ -471,7 +471,7 @@ class Replays:
             replay.save()
 
     def _answer(self, session: Session, replay: Replay) -> None:
-        """Send the answer that `holds` has taken. A durable session's position must be on disk first."""
+        """Send the reply that `holds` has held back. A durable session's position must be on disk first."""
         reply, connection, replay.reply, replay.asked_on = replay.reply, replay.asked_on, None, None
         if reply is not None and session.durable is None:
             self._send(session, connection, reply)
