@@ -18,6 +18,7 @@ from cluster.config.logs import LogSettings
 from cluster.connection_point.clients import client_events, trace_buffer, traces
 from cluster.errors import KittiwakeError
 from tests.edge_broker import edge_broker, write_users
+from tests.waiting import take
 
 pytestmark = pytest.mark.anyio
 
@@ -75,11 +76,6 @@ def test_a_summary_is_written_without_a_further_line(capsys, monkeypatch):
             timer = handler._timer
         timer.join(10)
         assert "again [repeats omitted" in capsys.readouterr().err
-
-
-async def take(stream, count):
-    async with asyncio.timeout(10):
-        return [await anext(stream) for _ in range(count)]
 
 
 def login(broker, user, **options):

@@ -22,6 +22,7 @@ from cluster.testing import LocalCluster
 from tests import manual
 from tests.edge_broker import edge_broker
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 CELL = "cell(lat, lon, 1000)"
 HERE, THERE = {"lat": 40.421, "lon": -3.711}, {"lat": 40.521, "lon": -3.711}
@@ -31,11 +32,6 @@ HERE, THERE = {"lat": 40.421, "lon": -3.711}, {"lat": 40.521, "lon": -3.711}
 def _quick(monkeypatch):
     monkeypatch.setattr(discovery, "POLL_S", 0.01)
     monkeypatch.setattr(selecting, "POLL_S", 0.01)
-
-
-async def until(condition):
-    while not condition():
-        await asyncio.sleep(0.005)
 
 
 async def announce(client, station, place=HERE, **details):

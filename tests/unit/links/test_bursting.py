@@ -18,9 +18,9 @@ from cluster.uplink.settings import BrokerSettings
 from tests.autoscale.burst import PARTNERS, POLICY, crowd
 from tests.edge_broker import edge_broker, write_users
 from tests.selection import slow
-from tests.unit.actors.uplink.test_gateway import take, until
 from tests.unit.conversation import conversation
 from tests.unit.links.test_links import linked, subscribed_to
+from tests.waiting import take, until
 
 SEVILLA, VALENCIA = "kittiwakes://sevilla.example", "kittiwakes://valencia.example"
 

@@ -16,8 +16,8 @@ from cluster.uplink.settings import BrokerSettings
 from cluster.wire.retention import WITHDRAWALS_FILTER
 from tests.edge_broker import edge_broker, write_users
 from tests.faults.proxy import FaultProxy
-from tests.unit.actors.uplink.test_gateway import take, until
 from tests.unit.conversation import conversation
+from tests.waiting import take, until
 
 
 @pytest.fixture(autouse=True)

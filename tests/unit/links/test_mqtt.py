@@ -15,10 +15,10 @@ from tests.differential.mosquitto import NEEDED, mosquitto
 from tests.edge_broker import edge_broker
 from tests.faults import proxy
 from tests.faults.proxy import FaultProxy
-from tests.unit.actors.uplink.test_gateway import take, until
 from tests.unit.conversation import conversation
 from tests.unit.links.test_links import linked
 from tests.unit.mqtt.device import Device
+from tests.waiting import take, until
 
 
 async def publish(device, topic, payload, retain=False, **properties):

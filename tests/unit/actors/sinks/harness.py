@@ -14,15 +14,9 @@ from actors.sinks.sink import SinkRunner
 from actors.storage.session_stores import read_dead_letters
 from cluster.client import Notification, connect
 from cluster.wire.dead_letters import pending_letters
+from tests.waiting import until
 
-PATIENCE_S = 30
 FAST_RETRY_S = (0.01, 0.05)
-
-
-async def until(condition):
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 class Request(NamedTuple):

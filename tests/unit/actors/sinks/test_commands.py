@@ -17,7 +17,8 @@ from actors.sinks.supervisor import running_sinks
 from cluster.config import load_config
 from cluster.errors import ConfigError
 from tests.edge_broker import edge_broker
-from tests.unit.actors.sinks.harness import Receiver, letters, numbered, publish, running, until
+from tests.unit.actors.sinks.harness import Receiver, letters, numbered, publish, running
+from tests.waiting import until
 
 HOOK = "webhook: {url: 'http://127.0.0.1/'}"
 

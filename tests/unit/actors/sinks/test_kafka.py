@@ -15,7 +15,8 @@ from actors.sinks.kafka import KafkaDestination
 from cluster.config.sinks import KafkaSink
 from cluster.errors import ConfigError
 from tests.edge_broker import edge_broker
-from tests.unit.actors.sinks.harness import PATIENCE_S, letters, notification, publish, running, until
+from tests.unit.actors.sinks.harness import letters, notification, publish, running
+from tests.waiting import PATIENCE_S, until
 
 
 def test_records_arrive_in_order_for_each_key(tmp_path):

@@ -13,7 +13,8 @@ from actors.sinks.consumer import DeliveryError
 from actors.sinks.postgres import PostgresDestination
 from cluster.config.sinks import PostgresSink
 from tests.edge_broker import edge_broker
-from tests.unit.actors.sinks.harness import letters, notification, numbered, publish, running, until
+from tests.unit.actors.sinks.harness import letters, notification, numbered, publish, running
+from tests.waiting import until
 
 
 def query(url, statement):

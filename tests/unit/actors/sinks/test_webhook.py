@@ -16,7 +16,8 @@ from actors.sinks.sink import open_destination
 from cluster.config.sinks import AppriseSink, Sink, WebhookSink
 from cluster.errors import ConfigError
 from tests.edge_broker import edge_broker, write_users
-from tests.unit.actors.sinks.harness import Receiver, letters, notification, numbered, publish, running, until
+from tests.unit.actors.sinks.harness import Receiver, letters, notification, numbered, publish, running
+from tests.waiting import until
 
 OUTPUT = {"path": "output", "segment_age_s": 0.05}
 

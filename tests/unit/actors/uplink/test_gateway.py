@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 
 import pytest
@@ -17,6 +16,7 @@ from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
 from tests.edge_broker import edge_broker, write_users
 from tests.faults.proxy import FaultProxy
 from tests.unit.conversation import conversation
+from tests.waiting import take, until
 
 
 def gateway(directory, home, url, *, down=(), outbox=None, **login):
@@ -30,17 +30,6 @@ def gateway(directory, home, url, *, down=(), outbox=None, **login):
         home=Dialer.to(BrokerSettings(home.url)),
         privacy=NoPrivacyRules(),
     )
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
-async def take(subscription, count):
-    async with asyncio.timeout(30):
-        return [await anext(subscription) for _ in range(count)]
 
 
 @contextlib.asynccontextmanager

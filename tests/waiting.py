@@ -1,0 +1,16 @@
+"""Waits for a condition or for notifications, and raises TimeoutError instead of hanging."""
+
+import asyncio
+
+PATIENCE_S = 30
+
+
+async def until(condition):
+    async with asyncio.timeout(PATIENCE_S):
+        while not condition():
+            await asyncio.sleep(0.005)
+
+
+async def take(stream, count):
+    async with asyncio.timeout(PATIENCE_S):
+        return [await anext(stream) for _ in range(count)]
