@@ -146,11 +146,3 @@ def open_archive(path: Path) -> Iterator[ArchiveReader]:
         with _damage_in(path):
             reader = ArchiveReader(zipfile.ZipFile(file), path)
         yield reader
-
-
-def sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

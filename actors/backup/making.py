@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 import yaml
 
-from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupError, Index, open_archive, sync_folder
+from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupError, Index, open_archive
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import OUTPUT_FOLDER, ReferencedFiles
 from actors.storage.ngsi_key import NGSI_KEY
@@ -27,6 +27,7 @@ from actors.storage.stored_users import WEB_SECRET
 from cluster.config import USERS_FILE, Config, load_config
 from cluster.coordinator.stored_state import decode_state, encode_state
 from cluster.errors import ConfigError
+from cluster.output.folders import sync_folder
 
 SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET)
 """The files of a data directory that are replaced as a whole. A store has them as documents."""

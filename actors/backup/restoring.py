@@ -8,10 +8,11 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupError, Index, open_archive, sync_folder
+from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupError, Index, open_archive
 from actors.backup.references import with_data_directory
 from actors.backup.sessions import rename_sessions
 from cluster.config import USERS_FILE
+from cluster.output.folders import sync_folder
 
 STAGING: Final = ".restoring"
 

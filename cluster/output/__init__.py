@@ -21,6 +21,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     verify       checks the log's integrity
     number_set   finds duplicate and missing offsets
     disk         the file system interface
+    folders      syncs a local folder
     remote_disk  the interface on pyarrow and fsspec file systems
     s3           the interface on S3-compatible object storage
     errors       the exceptions

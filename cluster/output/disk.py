@@ -19,6 +19,7 @@ from urllib.parse import unquote
 
 import pyarrow.fs as pafs
 
+from cluster.output.folders import sync_folder
 from cluster.output.remote_disk import RemoteDisk
 from cluster.output.s3 import S3Disk
 
@@ -125,7 +126,7 @@ class LocalDisk:
             missing.append(missing[-1].parent)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for made in missing:
-            _sync_folder(made.parent)
+            sync_folder(made.parent)
 
     def rename(self, path: str, to: str) -> None:
         target = self.root / to
@@ -136,7 +137,7 @@ class LocalDisk:
             os.replace(self.root / path, target)
 
     def sync_folder(self, path: str) -> None:
-        _sync_folder(self.root / path)
+        sync_folder(self.root / path)
 
     def read(self, path: str) -> bytes:
         return (self.root / path).read_bytes()
@@ -186,14 +187,6 @@ class LocalDisk:
             yield
         finally:
             os.close(descriptor)
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:

@@ -23,6 +23,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
+from cluster.output.folders import sync_folder
 
 CHECKPOINTS = "_checkpoints"
 MONTH = "month"
@@ -112,15 +113,6 @@ def replace_file(file: Path, rows: pa.Table) -> None:
         os.fsync(written.fileno())
     aside.replace(file)
     sync_folder(file.parent)
-
-
-def sync_folder(folder: Path) -> None:
-    """Flush a folder's directory entries to stable storage."""
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def read(folder: Path, table: Table) -> pa.Table | None:
