@@ -38,12 +38,21 @@ def rename_sessions(directory: Path) -> None:
                 if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sessions'").fetchall():
                     continue  # its connection point was only just starting
                 for session, state in database.execute("SELECT session, state FROM sessions").fetchall():
-                    # Not decoded as a SavedState, so that the state keeps the layout of the release that wrote it.
-                    fields = msgspec.msgpack.decode(state, type=list[Any])
-                    fields += [[]] * (_NAME + 1 - len(fields))
-                    if fields[0] != _UPLINK:
-                        fields[_NAME] = names[str(fields[0])]
-                        update = "UPDATE sessions SET state = ? WHERE session = ?"
-                        database.execute(update, (msgspec.msgpack.encode(fields), session))
-        except (sqlite3.Error, msgspec.DecodeError, TypeError) as error:
+                    database.execute(
+                        "UPDATE sessions SET state = ? WHERE session = ?", (_renamed(state, names), session)
+                    )
+        except sqlite3.Error as error:
             raise BackupError(f"cannot restore {path.name}: {error}") from error
+
+
+def _renamed(state: bytes, names: defaultdict[str, int]) -> bytes:
+    # Not decoded as a SavedState, so that the state keeps the layout of the release that wrote it.
+    try:
+        fields = msgspec.msgpack.decode(state, type=list[Any])
+    except msgspec.DecodeError:
+        return state  # restored as it is, like all other data that only the broker can interpret
+    if not fields or fields[0] == _UPLINK:
+        return state
+    fields += [[]] * (_NAME + 1 - len(fields))
+    fields[_NAME] = names[str(fields[0])]
+    return msgspec.msgpack.encode(fields)
