@@ -282,9 +282,10 @@ export class CityMap {
   #fit(bounds) {
     this.#fitting = true;
     const { x, y } = this.#map.invalidateSize({ animate: false }).getSize();
-    const top = Math.max(0.1 * y, 68); // keeps markers below the buttons on a phone
+    // On a phone, the buttons and the legend cover a larger share of the map.
+    const [top, bottom] = [Math.max(0.1 * y, 68), Math.max(0.16 * y, 88)];
     /** @type {L.FitBoundsOptions} */
-    const roomy = { paddingTopLeft: [0.08 * x, top], paddingBottomRight: [0.08 * x, 0.16 * y], maxZoom: 16 };
+    const roomy = { paddingTopLeft: [0.08 * x, top], paddingBottomRight: [0.08 * x, bottom], maxZoom: 16 };
     if (bounds && x && y) this.#map.fitBounds(bounds, { animate: false, ...(this.#automatic ? roomy : {}) });
     this.#fitting = false;
   }
