@@ -10,6 +10,7 @@ from cluster.connection_point.subscribing.subscription_intake import CHANGE_US
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
 from cluster.wire.compression import Decompressor
+from cluster.wire.content import CONTENT
 from cluster.wire.results import KEY_PREFIX
 
 PUBLISH_US = 20
@@ -207,6 +208,6 @@ def _extra_cost_us(session: Session, frame: frames.Publish) -> int:
     cost = KEEP_US * count if frame.valid_for_ms else 0
     if not session.permission.unrestricted_publish:
         cost += PERMIT_US * count
-        if session.publications.is_mqtt:
+        if session.publications.is_mqtt or CONTENT.encode() in frame.payload:  # links and HTTP send raw payloads too
             cost += BIND_US * count + len(frame.payload) // BIND_BYTES_PER_US
     return cost

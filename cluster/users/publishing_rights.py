@@ -17,7 +17,7 @@ A publication that violates the role and cannot be rewritten is refused.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from itertools import product
 from math import prod
 from typing import Any, Final
@@ -96,10 +96,7 @@ class PublishingRights:
             own, values = _decode_raw(publication), decode_values(publication)
         except MALFORMED as error:
             raise NotPermittedError(f"malformed: {error}") from error
-        if SCOPE_ATTRIBUTE in own or SHARED_ATTRIBUTE in own:
-            raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
-        if ORIGIN_CLUSTER in own and not self._carries and ORIGIN_CLUSTER not in self._set:
-            raise NotPermittedError(f"permission: only a role with `carry: true` publishes {ORIGIN_CLUSTER}")
+        self._check_reserved(own)
         is_derived = is_mqtt or self._carries
         content = take_content(values) if is_derived or is_topic(values.get(_TOPIC)) else None
         if content is not None and not is_derived:  # the attributes could contradict the payload
@@ -113,6 +110,12 @@ class PublishingRights:
         self._check(values)
         self._check_topic(values, payloads)
         return _encode(own | self._packed)
+
+    def _check_reserved(self, names: Container[str]) -> None:
+        if SCOPE_ATTRIBUTE in names or SHARED_ATTRIBUTE in names:
+            raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
+        if ORIGIN_CLUSTER in names and not self._carries and ORIGIN_CLUSTER not in self._set:
+            raise NotPermittedError(f"permission: only a role with `carry: true` publishes {ORIGIN_CLUSTER}")
 
     def _check(self, values: Mapping[str, Any]) -> None:
         if self._form != EVERYWHERE and not normal_matches(self._form, values):
@@ -157,6 +160,7 @@ class PublishingRights:
         The earlier attributes may be derived from values that the role's `set` has since replaced.
         """
         values = payloads.attributes_again(topic, content.payload, content.content_type, self._user, self._set)
+        self._check_reserved(values.keys() - self._set.keys())  # the client's attributes need not have shown them
         return values if encoded_bytes(values) <= payloads.space_bytes(topic, content.payload) else {_TOPIC: topic}
 
     def _stated(

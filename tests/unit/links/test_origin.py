@@ -62,3 +62,16 @@ def test_a_role_with_carry_is_still_bound_by_its_filter():
     for publication in (message(b'{"kind":"door"}'), message(b'{"kind":"air"}', **{"\0what": "left"})):
         with pytest.raises(NotPermittedError):
             carrier.published(publication)
+
+
+@pytest.mark.parametrize("publish", ["all", 'kind == "air"'])
+@pytest.mark.parametrize("name", ["origin.cluster", "condition_scope"])
+def test_a_raw_payload_cannot_add_a_reserved_attribute(publish, name):
+    def message(**more):
+        content = content_attributes(Content(payload=msgspec.json.encode({"kind": "air"} | more)), 1000)
+        return msgspec.msgpack.encode(content | {"topic": "t"})
+
+    sensor = Permission("ana", "sensor", Role(publish=publish, set={"owner": "{user}"}))
+    assert msgspec.msgpack.decode(sensor.published(message()))["kind"] == "air"
+    with pytest.raises(NotPermittedError, match=name):
+        sensor.published(message(**{name: "x"}))
