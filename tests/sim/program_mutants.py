@@ -69,7 +69,7 @@ def numbers_of_the_last_connection(replace: Replace) -> None:
     replace(PublicationIntake, "end", end)
 
 
-@mutant("what a closed subscription had underway comes again", seeds=100, scenario="moves")
+@mutant("what a closed subscription had underway comes again", seeds=0, scenario="moves")
 def closed_comes_again(replace: Replace) -> None:
     replace(Settlement, "only", lambda *_: None)
 

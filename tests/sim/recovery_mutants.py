@@ -124,7 +124,7 @@ def leaver_not_removed(replace: Replace) -> None:
     replace(ViewChanges, "resume", go_on)
 
 
-@mutant("what a dead connection point's clients had subscribed to stays", seeds=10, scenario="crash_all")
+@mutant("what a dead connection point's clients had subscribed to stays", seeds=40, scenario="crash_all")
 def dead_clients_not_swept(replace: Replace) -> None:
     original = Matcher._recover
 

@@ -167,3 +167,16 @@ async def test_the_client_wide_stream_begins_with_the_backlog(subscribes):
             assert await take(everything, 1) == [(5, False)]
             await everything.close()
             await until(lambda: gauge(local, "durable_bytes") == 0)
+
+
+@conversation
+async def test_what_a_closed_subscription_had_in_flight_is_not_kept_for_the_next_connection():
+    async with LocalCluster() as local:
+        await queue_up(local, 3)
+        async with durable(local, manual_ack=True) as client:
+            stream = await client.subscribe("n > 0")
+            await take(stream, 3)
+            await stream.close()
+        while (row := (await local.admin.clients(client.client_id))["clients"][0])["connected"]:
+            await asyncio.sleep(0)
+        assert row["waiting"] == 0
