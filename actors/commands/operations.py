@@ -46,10 +46,10 @@ def size(count: int) -> str:
     """Format a byte count: `999 B`, `1.5 kB`, `12 MB`."""
     number = float(count)
     for unit in ("B", "kB", "MB"):
-        if number < 1000:
+        if number < 999.5:
             return f"{number:.3g} {unit}"
         number /= 1000
-    return f"{number:,.3g} GB" if number < 1000 else f"{number:,.0f} GB"
+    return f"{number:,.3g} GB" if number < 999.5 else f"{number:,.0f} GB"
 
 
 def duration(milliseconds: int) -> str:
