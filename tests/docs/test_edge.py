@@ -20,7 +20,7 @@ def check(folder, text, *words):
     return json.loads(result.output) if words else None
 
 
-@pytest.mark.parametrize(("measured", "leaves"), table(PRIVACY, "measured", "leaves"))
+@pytest.mark.parametrize(("measured", "leaves"), table(PRIVACY, "reading", "what is sent"))
 def test_the_table_shows_what_leaves(tmp_path, measured, leaves):
     found = check(tmp_path, blocks(PRIVACY, "yaml")[0], code(measured))
     if found["leaves"]:
