@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 
 from actors.edge.broker import single_process_broker
 from actors.storage import users_file
 from cluster.config import config_from
 from cluster.users.secrets import stored_secret
+from tests.waiting import PATIENCE_S
 
 
 def edge_config(directory, **sections):
@@ -23,6 +26,11 @@ def write_users(directory, **roles):
     users_file.write_users(directory / "users.yaml", json.dumps({"roles": roles, "users": users}))
 
 
-def edge_broker(directory, **sections):
-    """Return a context manager that runs a broker: `async with edge_broker(tmp_path) as broker: broker.url`."""
-    return single_process_broker(edge_config(directory, **sections))
+@contextlib.asynccontextmanager
+async def edge_broker(directory, **sections):
+    """Run a broker, and enter the block once its conditions run: `async with edge_broker(tmp_path) as broker`."""
+    async with single_process_broker(edge_config(directory, **sections)) as broker:
+        async with asyncio.timeout(PATIENCE_S):
+            while any(one["state"] == "starting" for one in await broker.admin.conditions()):
+                await asyncio.sleep(0.005)
+        yield broker
