@@ -69,12 +69,12 @@ from cluster.messages import (
     StartCondition,
     TakeoverBarrier,
     ToClient,
+    TraceClient,
     Users,
     slot_of,
 )
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
-from cluster.messages.operators import TraceClient
 from cluster.messages.relay import SharedRuleSkipped
 from cluster.view import view_of
 from cluster.wire.frames import Bye

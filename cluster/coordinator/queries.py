@@ -28,10 +28,10 @@ from cluster.messages import (
     ListUsage,
     Peer,
     Send,
+    TraceClient,
     slot_of,
 )
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
-from cluster.messages.operators import TraceClient
 from cluster.users.usage import Usage
 from cluster.wire.dead_letters import Letter
 

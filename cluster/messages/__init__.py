@@ -195,6 +195,7 @@ from cluster.messages.operators import (
     OperatorRequest,
     Status,
     StatusRequest,
+    TraceClient,
 )
 from cluster.messages.past import Cut, CutBarrier, CutDone, Offsets, PastMessage, StoredRows, StoredSince
 from cluster.messages.publications import (
@@ -508,6 +509,7 @@ __all__ = [
     "TakeoverBarrier",
     "Tick",
     "ToClient",
+    "TraceClient",
     "Users",
     "UsersInForce",
     "ValidPublication",

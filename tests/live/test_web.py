@@ -77,7 +77,7 @@ async def until(page, condition):
 async def change_question(page, rng):
     """Choose another pollutant or another area, as a visitor does; now and then another limit as well."""
     if rng.random() < 0.5:
-        await page.locator("[aria-label=Pollutant] [aria-pressed=false]").nth(rng.randrange(5)).dispatch_event("click")
+        await page.locator("[aria-label=Quantity] [aria-pressed=false]").nth(rng.randrange(5)).dispatch_event("click")
     elif "area=" in page.url and rng.random() < 0.4:
         await page.get_by_text("Everywhere").dispatch_event("click")
     else:

@@ -15,7 +15,7 @@ from cluster.connection_point.clients.trace_buffer import Trace
 from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
 from cluster.errors import CodecError
-from cluster.messages.operators import TraceClient
+from cluster.messages import TraceClient
 from cluster.users.names import prefix_of
 from cluster.wire import columns, frames
 from cluster.wire.codec import decode_client_frame
