@@ -16,7 +16,7 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Coroutine
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -36,6 +36,8 @@ _MARK = b"counted"
 _SUBSCRIBE = b"\x10\x0c\x00\x04MQTT\x04\x02\x00\x00\x00\x00" + b"\x82\x06\x00\x01\x00\x01#\x00"
 """An MQTT 3.1.1 CONNECT without a client id, and a SUBSCRIBE to `#`."""
 _SUBSCRIBED_BYTES = 9
+
+Measurement = Callable[[argparse.Namespace, Path], Coroutine[Any, Any, dict[str, Any]]]
 
 
 class Target(NamedTuple):
@@ -140,16 +142,21 @@ async def measure(options: argparse.Namespace, directory: Path) -> dict[str, Any
     return {"node_red_per_s": peer, "kittiwake_per_s": own, "ratio": ratios, "goal": 1, "environment": environment()}
 
 
-def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="bench.http_api", description=(__doc__ or "").partition("\n")[0])
+def run_command(name: str, description: str, measurement: Measurement, arguments: list[str] | None) -> int:
+    """Parse the options of a benchmark that compares with the flow, run it in a temporary folder, and print it."""
+    parser = argparse.ArgumentParser(prog=name, description=description.partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=2.0, help="duration of each run")
     parser.add_argument("--runs", type=int, default=3, help="runs of each case")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="kittiwake-http-") as directory, contextlib.redirect_stdout(sys.stderr):
-        results = run(measure(options, Path(directory)))
+        results = run(measurement(options, Path(directory)))
     show(results, as_json=options.json)
     return 0
+
+
+def main(arguments: list[str] | None = None) -> int:
+    return run_command("bench.http_api", __doc__ or "", measure, arguments)
 
 
 if __name__ == "__main__":

@@ -16,7 +16,6 @@ import itertools
 import json
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -27,10 +26,8 @@ from aiohttp import web
 from actors.launch import launch
 from actors.web.connecting import local_client
 from bench.common.environment import environment
-from bench.common.printing import show
-from bench.common.process import run
 from bench.common.servers import LOOPBACK
-from bench.http_api import READING, flow, measure_target
+from bench.http_api import READING, flow, measure_target, run_command
 from cluster.client import Subscription
 from cluster.config import Config, config_from
 
@@ -140,15 +137,7 @@ async def measure(options: argparse.Namespace, directory: Path) -> dict[str, Any
 
 
 def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="bench.ngsi", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each run")
-    parser.add_argument("--runs", type=int, default=3, help="runs of each case")
-    parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
-    options = parser.parse_args(arguments)
-    with tempfile.TemporaryDirectory(prefix="kittiwake-ngsi-") as directory, contextlib.redirect_stdout(sys.stderr):
-        results = run(measure(options, Path(directory)))
-    show(results, as_json=options.json)
-    return 0
+    return run_command("bench.ngsi", __doc__ or "", measure, arguments)
 
 
 if __name__ == "__main__":
