@@ -43,7 +43,7 @@ class ClientEvents:
         self._clock = clock
         self._out = out
         self.queued: deque[bytes] = deque()
-        self._dropped = self._instance = self._published = 0
+        self._dropped = self._instance = self._published = self._last_us = 0
         self._is_in_flight = False
 
     def record(self, what: str, connection: Connection, **details: str) -> None:
@@ -65,7 +65,10 @@ class ClientEvents:
         }
         taken = reserved_names(CLIENT_EVENTS) | own.keys()
         own |= {name: value for name, value in connection.permission.set_values.items() if name not in taken}
-        self._queue(Facts(0, what, [session.client_id], self._clock.time_us), own)
+        # The clock is estimated between reads, and can step back a little. A disconnect must not precede its connect.
+        if not 0 < self._last_us - self._clock.time_us < 1_000_000:
+            self._last_us = self._clock.time_us
+        self._queue(Facts(0, what, [session.client_id], self._last_us), own)
 
     def _queue(self, facts: Facts, own: dict[str, Any]) -> None:
         attributes = fact_attributes(CLIENT_EVENTS, UNRESTRICTED, facts) | own

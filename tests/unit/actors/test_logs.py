@@ -183,7 +183,8 @@ async def test_a_trace_shows_one_client_with_its_refusals_and_no_secret(tmp_path
             await take(truck.messages, 2)
             entries = (await broker.admin.trace("a", "truck/T1"))["entries"]
     events = [one["event"] for one in entries]
-    assert events[:5] == ["login", "refused", "disconnected", "login", "connected"]
+    events.remove("disconnected")  # the refused connection may close after the next has opened
+    assert events[:4] == ["login", "refused", "login", "connected"]
     assert [events.count(one) for one in ("subscribe", "publish", "notify", "rejected")] == [1, 3, 2, 1]
     text = json.dumps(entries)
     assert "temp >> 8" in text
