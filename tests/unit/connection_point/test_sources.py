@@ -223,7 +223,9 @@ async def test_all_sources_wake_while_the_comparison_is_behind(monkeypatch):
 async def test_the_manuals_sensor_sleeps_and_wakes_as_stated():
     page = manual.page("reference/sources.md")
     loop, bus, _ = manual.blocks(page, "python")
-    wakes, sleeps = (re.findall("`(.+?)`", part) for part in re.search("wakes for (.+) It sleeps (.+)", page).groups())
+    wakes, sleeps = (
+        re.findall("`(.+?)`", part) for part in re.search("wakes for (.+) It stays asleep (.+)", page).groups()
+    )
     async with LocalCluster() as cluster, cluster.connect() as viewer:
         names = {"connect": lambda _, client_id: cluster.connect(client_id), "url": "", "asyncio": asyncio}
         names |= {"read_no2": lambda: 45, "client": viewer}
