@@ -160,7 +160,8 @@ def test_what_is_acknowledged_through_a_bad_link_is_delivered_once_and_in_order(
         acknowledged: list[int] = []
         done = False
         async with LocalCluster(config=config_for(name)) as local, FaultProxy(way_to(local, *places), rng=rng) as proxy:
-            subscriber = await local.connect("subscriber", connection_point=1)
+            # With the short heartbeat, a pause of this process disconnects the subscriber too.
+            subscriber = await local.connect("subscriber", connection_point=1, durable=name == "half-open")
             publisher = await through(proxy, "publisher")
             stream = await subscriber.subscribe("n >= 0")
 
