@@ -85,7 +85,10 @@ async def change_question(page, rng):
         await page.locator("#map").press(rng.choice(moves))
         await page.get_by_text("What the map shows").dispatch_event("click")
     if rng.random() < 0.3:
-        await page.locator("select").select_option(index=rng.randrange(5))
+        # Limits for single readings have another colour scale, which tests/web/test_fleet.py checks.
+        labels = await page.locator("select option").all_text_contents()
+        means = [index for index, label in enumerate(labels) if "each reading" not in label]
+        await page.locator("select").select_option(index=rng.choice(means))
         await page.locator("#limit").fill(str(rng.randint(5, 60)))
 
 
