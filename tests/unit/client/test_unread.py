@@ -55,15 +55,10 @@ async def numbers_of(subscription: Subscription, count: int) -> list[int]:
 
 
 @pytest.mark.parametrize(
-    ("policy", "left", "reason"),
-    [
-        ("drop_oldest", list(range(1000 - KEPT, 1000)), "drop_oldest"),
-        ("drop_newest", list(range(KEPT)), "drop_newest"),
-        ("block", list(range(1000 - KEPT, 1000)), "unread"),
-    ],
+    ("policy", "reason"), [("drop_oldest", "drop_oldest"), ("drop_newest", "drop_newest"), ("block", "unread")]
 )
 def test_a_stream_that_nobody_reads_keeps_nobody_waiting(
-    policy: str, left: list[int], reason: str, caplog: pytest.LogCaptureFixture
+    policy: str, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         async with LocalCluster(config=small()) as cluster, cluster.connect("lab", receive_window=WINDOW) as lab:
@@ -73,8 +68,12 @@ def test_a_stream_that_nobody_reads_keeps_nobody_waiting(
                 publishing = asyncio.create_task(roof.publish_many({"n": n} for n in range(1000)))
                 assert await numbers_of(read, 1000) == list(range(1000))
                 assert await publishing == 1000
-            assert dict(forgotten.dropped) == {reason: 1000 - KEPT}
-            assert await numbers_of(forgotten, KEPT) == left
+            assert list(forgotten.dropped) == [reason]
+            kept = 1000 - forgotten.dropped[reason]
+            # A blocking stream can also hold the window that it received while it applied backpressure.
+            assert KEPT <= kept <= KEPT + (WINDOW if policy == "block" else 0)
+            first = 0 if policy == "drop_newest" else 1000 - kept
+            assert await numbers_of(forgotten, kept) == list(range(first, first + kept))
             assert await lab.publish({"n": -1}) > 0
             assert await numbers_of(forgotten, 1) == [-1]
 
