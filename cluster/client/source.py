@@ -106,7 +106,8 @@ class Source:
         self._check_open()
         while not self.wanted and (left_s := self._fresh_due_s - _clock()) > 0:
             try:
-                await asyncio.wait_for(self._changed.wait(), None if left_s == math.inf else left_s)
+                async with asyncio.timeout(None if left_s == math.inf else left_s):
+                    await self._changed.wait()
             except TimeoutError:
                 break
             self._check_open()
