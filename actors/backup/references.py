@@ -71,7 +71,10 @@ class ReferencedFiles:
             return text
 
     def _add(self, source: Path, value: str, pattern: re.Pattern[str] | None = None) -> str:
-        """Add the file that `source` names, and return its name in `files/`. `pattern` matches its own paths."""
+        """Add a referenced file to the backup, and return its name in the archive's folder `files/`.
+
+        `value` is the path as written in the file `source`. `pattern` finds further paths inside the referenced file.
+        """
         path = source.parent / Path(value).expanduser()
         if path not in self._names:
             taken = {name.casefold() for name in self._names.values()}

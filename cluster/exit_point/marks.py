@@ -67,7 +67,7 @@ class WrittenMarks:
         return list(reversed(settled))
 
     def _take(self, matched: Matched, indexes: Iterable[int]) -> None:
-        """Update the watermarks from the runs at these indexes of a record."""
+        """Update the watermarks from `matched.runs[index]`, for each of the indexes."""
         places: set[int] = set()
         for one in matched.hits:
             places.update(compress(unpack(UINT32, one.matched), unpack(UINT32, one.notifications)))

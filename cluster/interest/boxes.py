@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 _UNBOUNDED = (-math.inf, math.inf)
 _EXCLUDED = -(1 << 20)
-"""The score of a free row, and the penalty for a range that does not overlap."""
+"""A score so low that its row never matches. Unused rows have it, and each non-overlapping range adds it."""
 
 
 class Box(NamedTuple):

@@ -61,7 +61,7 @@ class Entity(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """A string that identifies the entity. No MQTT topic is equal to it, because it contains `#`."""
+        """The entity's replacing key. It cannot collide with an MQTT topic, because topics never contain `#`."""
         return f"ngsi#{self.service}#{self.path}#{self.type}#{self.id}"
 
     @property

@@ -116,7 +116,7 @@ def strings(values: Sequence[str]) -> pa.Array:
 
 
 def lists(name: str, begins: Any, values: pa.Array) -> pa.Array:
-    """Build the list column `name`. `begins` holds each row's first index in `values`, and then their number."""
+    """Build the list column `name`. `begins` has each row's offset in `values`, followed by `len(values)`."""
     return pa.ListArray.from_arrays(fixed(begins, np.int32, pa.int32()), values, type=SCHEMA.field(name).type)
 
 

@@ -1,4 +1,4 @@
-"""The login, heartbeat and framing that both ends of an uplink share if they speak Kittiwake's protocol."""
+"""Login, heartbeats and framing for an uplink's connections to Kittiwake brokers, both source and destination."""
 
 from __future__ import annotations
 

@@ -161,7 +161,7 @@ def _inserted(text: str, node: Any, lines: list[str]) -> str:
 
 
 def _replaced(text: str, node: Any, entries: Mapping[str, str]) -> str:
-    """Replace the values of a mapping's keys that are in `entries`, moving the comments inside each above its key."""
+    """Replace the YAML values of the keys in `entries`. Comments inside a replaced value move above its key."""
     parts, done = [], 0
     for key, value in node.value:
         if not isinstance(key.value, str) or key.value not in entries:

@@ -128,7 +128,7 @@ class History:
     async def crossings(
         self, quantity: str, stations: Mapping[str, Bounds], until_s: float, most: int
     ) -> list[Crossing] | None:
-        """Return when single readings crossed their bounds, or None if the visitor has no history.
+        """Return the times at which readings crossed their station's limit, or None if the visitor has no history.
 
         Raises sqlite3.Error.
         """

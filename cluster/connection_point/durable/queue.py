@@ -130,7 +130,7 @@ class UnsettledQueue:
 
     @property
     def free(self) -> int:
-        """The number of further notifications with which the session uses half its quota."""
+        """How many more notifications the queue can take until it reaches half of the session's quota."""
         return (self._config.queue_messages + 1) // 2 - len(self.entries)
 
     def extent(self, first: OwedNotification, position: int) -> tuple[int, int]:

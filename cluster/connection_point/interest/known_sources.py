@@ -32,7 +32,7 @@ MERGED_MAX = 2000
 MERGED_AT_ONCE = 48
 """Merging takes quadratic time, so more conjunctions than this are merged in several steps."""
 UNUSED_MS = 60_000
-"""How long the index of filters is kept after the last source has gone."""
+"""How long a connection point keeps its index of subscription filters after the last source is withdrawn."""
 CHECK_US, INDEX_US, MERGE_US = 12, 30, 100
 """Estimated CPU time, in microseconds, to compare one conjunction exactly, to index it, and to merge it."""
 

@@ -54,7 +54,7 @@ class Wishes:
         self.changed = {(key, number): None for key, one in table.sessions.items() for number in one.subscriptions.held}
         """The subscriptions, as (session, number), that `update_one` has yet to look at."""
         self.boxes: Boxes[tuple[Wish, int]] = Boxes()
-        """Each conjunction, as its filter and its index."""
+        """An index with one box for each conjunction of each filter, keyed by (filter, the conjunction's position)."""
         self._wishes: dict[bytes, Wish] = {}
         self._subscriptions: dict[tuple[int, int], tuple[Wish, str]] = {}
 
