@@ -165,7 +165,7 @@ class Consumer:
                 writers: dict[int, asyncio.Task[None]] = {}
                 while notifications := await stream.take(1 << 16):
                     if self._client.sessions_lost != sessions_lost:
-                        raise SessionError("the durable session has ended, and its queued notifications are lost")
+                        raise SessionError("the durable session has ended, or was restored from a backup")
                     for key, run in groupby(notifications, self._destination.order_key):
                         if (lane := hash(key) % LANES) not in self._lanes:
                             self._lanes[lane] = deque()

@@ -331,6 +331,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         """How often the client reconnected and found that its durable session had ended, usually by expiry.
 
         Each time, the subscriptions were restored in a new session and the queued notifications were lost.
+        A session that was restored from a backup also counts, but keeps the queue that the backup has.
         """
         return max(0, self._protocol.sessions - 1)
 

@@ -62,9 +62,7 @@ class Notices:
             LOG.warning("%s: connected again after %.1f s%s", self._protocol.client_id, away_s, missed)
         sessions = self._protocol.sessions
         if sessions > max(self._sessions, 1):
-            LOG.warning(
-                "%s: the durable session had ended, and its queued notifications are lost", self._protocol.client_id
-            )
+            LOG.warning("%s: %s", self._protocol.client_id, self._protocol.session_change)
         self._sessions = sessions
 
     def unread(self, inbox: Inbox) -> None:

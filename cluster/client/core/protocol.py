@@ -81,6 +81,11 @@ LOGIN_RETRIES = 20
 This applies only to a client that has logged in before, and takes about 75 s with the default backoff. The broker may
 not have the issuer's new key yet, or may have locked the user out temporarily.
 """
+SESSION_ENDED = "the durable session has ended, and its queued notifications are lost"
+SESSION_REPLACED = (
+    "the durable session was restored from a backup, or replaced by another program; "
+    "delivery continues with its queue, which may repeat notifications"
+)
 
 State = Literal["no connection", "greeting", "open", "leaving", "ended"]
 _PONG = encode_frame(Pong())
@@ -142,6 +147,8 @@ class ClientProtocol:
         Maps each subscription number to (filter, policy).
         """
         self._session: int | None = None
+        self.session_change = ""
+        """What happened to the previous durable session, if the client has had more than one."""
         self._greeted: Welcome | None = None  # a Welcome whose Held frames are still arriving
         self._listed: list[tuple[int, str, str]] = []
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
@@ -394,7 +401,8 @@ class ClientProtocol:
         positions = self.delivery.positions
         if positions is None or not welcome.resumed or welcome.session != self._session:
             if positions is not None:
-                positions.over = SessionError("the durable session has ended, and its queued notifications are lost")
+                self.session_change = SESSION_REPLACED if welcome.resumed and welcome.held else SESSION_ENDED
+                positions.over = SessionError(self.session_change)
             changed = positions.changed if positions is not None else self.positions_changed
             positions = Positions(manual=self.durable.manual, changed=changed, window=self.delivery.full_window)
             self.durable_inboxes.session_began(positions)

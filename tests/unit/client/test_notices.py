@@ -84,4 +84,4 @@ def test_a_durable_session_that_had_ended_is_told(caplog: pytest.LogCaptureFixtu
             await until(lambda: client.sessions_lost or client.closed)
 
     asyncio.run(main())
-    assert "lab: the durable session had ended, and its queued notifications are lost" in caplog.messages
+    assert "lab: the durable session has ended, and its queued notifications are lost" in caplog.messages

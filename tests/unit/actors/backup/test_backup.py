@@ -17,6 +17,7 @@ import msgspec
 import pytest
 
 from actors.backup.archive import ArchiveWriter
+from actors.backup.databases import copy_databases
 from actors.backup.making import make_backup
 from actors.backup.references import ReferencedFiles, with_data_directory
 from actors.backup.restoring import restore_backup
@@ -31,6 +32,7 @@ from cluster.output.verify import verify
 from tests.edge_broker import write_users
 from tests.unit.commands.test_cli import kittiwake
 from tests.unit.conversation import conversation
+from tests.waiting import PATIENCE_S
 
 BUSY = """
 data_directory: data
@@ -263,7 +265,7 @@ def test_an_edited_backup_cannot_name_another_output(tmp_path):
 
 
 @conversation
-async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_restored_cluster(tmp_path):
+async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_restored_cluster(tmp_path, caplog):
     file = tmp_path / "a.yaml"
     with socket.create_server(("127.0.0.1", 0)) as free:
         file.write_text(
@@ -288,3 +290,43 @@ async def test_a_subscriber_that_outlives_the_original_misses_nothing_from_the_r
             assert await numbers_until_end(stream) == [1, 4, 5, 6, 7]
             assert office.sessions_lost == 1
             await office.close()
+    assert ("from a backup" in caplog.text, "are lost" in caplog.text) == (True, False)
+
+
+@conversation
+async def test_a_restored_condition_reuses_no_number_of_the_original(tmp_path, monkeypatch):
+    file = tmp_path / "a.yaml"
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        file.write_text(
+            f"data_directory: a\nclient_port: {{port: {free.getsockname()[1]}}}\nmetrics: {{enabled: false}}\n"
+            "output: {path: out, all: true}\nconditions: {warm: exists n then when n != 0 per n}"
+        )
+
+    async def alarms(url, *numbers):
+        async with connect(url) as truck:
+            await truck.publish_many([{"n": n} for n in (*numbers, -numbers[0])])
+        assert await numbers_until_end(live) == list(numbers)
+
+    def copy_then_publish(*arguments):
+        copies = copy_databases(*arguments)
+        asyncio.run_coroutine_threadsafe(alarms(broker.url, 2, 3), loop).result()
+        return copies
+
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr("actors.backup.making.copy_databases", copy_then_publish)
+    async with asyncio.timeout(PATIENCE_S), contextlib.AsyncExitStack() as stack:
+        async with single_process_broker(load_config(file)) as broker:
+            while (await broker.admin.conditions())[0]["state"] == "starting":
+                await asyncio.sleep(0.005)
+            survivor = await stack.enter_async_context(connect(broker.url, backoff_s=(0.01, 0.01)))
+            live = await survivor.subscribe("condition == 'warm'")
+            await alarms(broker.url, 1)
+            await asyncio.to_thread(make_backup, broker.config, file, tmp_path / "b.zip")
+        restore_backup(tmp_path / "b.zip", tmp_path / "b")
+        async with single_process_broker(load_config(tmp_path / "b/broker.yaml")) as broker:
+            await survivor.subscribe("exists other")  # confirmed after the first subscription is open again
+            await alarms(broker.url, 4, 5)
+            stored = await survivor.subscribe("condition == 'warm'", since="1h")
+            assert [await numbers_until_end(stored) for _ in range(3)] == [[1], [2, 3], [4, 5]]
+            await survivor.close()
+    assert not verify(LocalDisk(tmp_path / "b/output")).problems
