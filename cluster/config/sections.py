@@ -226,7 +226,7 @@ class FoldingSettings(Settings, frozen=True):
     conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session.
     shared_lease_s: A shared rule is removed about this long after its last subscription closes.
     reconnect_grace_s: After a restart, `silent` gives devices extra time to reconnect: as long as the broker was down,
-    but at most this long. It does not apply to rules with `at`.
+    but at most this long.
     """
 
     keys: Positive = 10_000

@@ -81,6 +81,8 @@ class EventTime:
         self._watches_gaps = query.rule in ("when", "silent")
         is_alarm = self._watches_gaps or query.rule == "only"
         self._trusts_spacing = self._buffers and is_alarm and not query.ordered and not combines_devices(query)
+        self._grace_us = 0
+        """The time that devices have to reconnect after the latest outage."""
         self.clocks: dict[Key, KeyClock] = {}
         self._waiting: dict[Key, list[Buffered]] = {}
         self._spare: OrderedDict[Key, None] = OrderedDict()
@@ -297,17 +299,26 @@ class EventTime:
             clock.done_us = max(clock.done_us, clock.time_us, min(until_us, clock.newest_us - self._late_us))
         return results
 
-    def outage(self, length_us: int, wall_us: int, now_us: int) -> None:
+    def outage(self, length_us: int, wall_us: int, now_us: int, grace_us: int) -> None:
         """Record a broker outage, so that the gap in readings is not blamed on the devices.
 
-        The outage began at `wall_us`. Only the keys that were live are excused.
+        The outage began at `wall_us`. Only the keys that were live are excused, and get `grace_us` to reconnect.
         """
+        self._grace_us = grace_us
         for key, clock in self.clocks.items():
             clock.arrived_us = min(clock.arrived_us, now_us)
             is_live = clock.is_live or clock.excused_us or wall_us - clock.expected_us(now_us) < LIVE_US
             if is_live and self._watches_gaps and clock.origin != ASSUMED:
                 clock.gap, clock.is_live = (clock.newest_us, clock.excused_us + length_us), False
+            if clock.excused_us or clock.origin == ASSUMED:
+                self._allow_for_reconnecting(key)
             self._changed(key)
+
+    def _allow_for_reconnecting(self, key: Key) -> None:
+        """Postpone a key's silence timer. A buffered reading would reset the timer, so the buffer must empty first."""
+        row = self._table.rows.get(key)
+        if row is not None and key not in self._waiting and self._rule.postpone_silence(row, self._grace_us):
+            self._table.rewrite(key)
 
     def _follow(self, key: Key, own_us: int) -> list[RuleResult]:
         """Advance the keys restored from the old storage format to the time of a replayed reading.
@@ -340,7 +351,10 @@ class EventTime:
 
     def _release(self, key: Key, clock: KeyClock) -> list[RuleResult]:
         at_us, _, _, _, arrival, is_usable = self._pop(key)
-        return self._apply(key, clock, at_us, arrival, _attributes(arrival.payload), False, is_usable)
+        results = self._apply(key, clock, at_us, arrival, _attributes(arrival.payload), False, is_usable)
+        if clock.excused_us:
+            self._allow_for_reconnecting(key)
+        return results
 
     def _pop(self, key: Key) -> Buffered:
         waiting = self._waiting[key]

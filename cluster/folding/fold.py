@@ -273,7 +273,7 @@ class Fold:
         """Exclude an outage, when no reading could arrive, from the rule's silence and alarm timers.
 
         Args:
-            grace_us: Extra time for each key's next reading before it is reported as silent. Ignored with `at`.
+            grace_us: Extra time for each key's next reading before it is reported as silent.
         """
         length_us = end_us - begin_us
         if not length_us:
@@ -286,7 +286,7 @@ class Fold:
             self.step(length_us)
             self.clock_us = min(self.clock_us, end_us - self._skew_us)
             if self._event_time is not None and length_us > 0:
-                self._event_time.outage(length_us, begin_us, end_us - self._skew_us)
+                self._event_time.outage(length_us, begin_us, end_us - self._skew_us, grace_us)
                 for key in self.clocks:
                     self._schedule(key)
             return

@@ -101,6 +101,28 @@ def test_the_grace_after_a_restart_delays_only_silence_and_ends_with_a_reading(r
     assert changes(found + fold.advance(2000 * SECOND)) == expected
 
 
+@pytest.mark.parametrize("late", [0, 200])
+@pytest.mark.parametrize(("back_s", "silent_s"), [(None, 1400), (1200, 1500), (730, 1030)])
+def test_a_rule_with_event_time_has_the_same_grace(late, back_s, silent_s) -> None:
+    """The last reading before the outage is at 100 s. With `late`, it is still buffered when the outage begins."""
+    fold, start_s = Fold(parse_query("silent 300 per all at t" + f" late {late}" * bool(late)), 0), 1_800_000_000
+
+    def run_until(time_s):
+        return [one.what for one in fold.advance((start_s + time_s) * SECOND)]
+
+    def take(time_s):
+        attributes = {"t": start_s + time_s}
+        assert not run_until(time_s)
+        assert not fold.take(arrival_of(time_s, start_s + time_s, attributes), attributes, attributes["t"] * SECOND)
+
+    take(1)
+    take(100)
+    fold.pause((start_s + 120) * SECOND, (start_s + 720) * SECOND, 400 * SECOND)
+    if back_s is not None:
+        take(back_s)
+    assert (run_until(silent_s + late - 1), run_until(silent_s + late)) == ([], ["silent"])
+
+
 def test_a_key_is_not_forgotten_before_its_silence_is_due() -> None:
     fold, day_us = Fold(parse_query("silent 10d per all"), 0), 86_400 * SECOND
     fold.take(arrival_of(0, 0, {}), {}, 0)

@@ -253,7 +253,10 @@ OUTAGES = (
     Case("silence", "silent 15s per k", OUTAGE, ""),
     Case("silence in event time", "silent 15s per k at time", OUTAGE, ""),
     Case("silence with a buffer", "silent 15s per k at time late 5s", OUTAGE, ""),
-    Case("real silence afterwards", "silent 15s per k at time", OUTAGE[:7], "silent 25", end_s=130),
+    Case("real silence afterwards", "silent 15s per k at time", OUTAGE[:7], "silent", "what", 225),
+    Case(
+        "a device that is slow to reconnect", "silent 15s per k at time", OUTAGE[:7] + stamped(every(2, 180, 190)), ""
+    ),
     Case("a count", "when count(temp, 15s) < 1 per k", OUTAGE, ""),
     Case("an alarm that the next reading confirms", WARM, OUTAGE, "entered 60"),
     Case("an alarm that the next reading refutes", WARM, [*OUTAGE[:7], *stamped(every(2, 102, 110, 4))], ""),
