@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from cluster.config import Flow
+from cluster.config import Config
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.past.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.records import Session
@@ -29,16 +29,19 @@ DIRECT_COST, QUEUE_COST, RULE_COST = 1, 4, 8
 class Feeding:
     """Moves notifications from a subscription's buffers into its session."""
 
-    def __init__(
-        self, flow: Flow, table: ClientTable, out: Output, counters: Counters, folds: Folds, size: int
-    ) -> None:
-        self._flow = flow
+    def __init__(self, config: Config, table: ClientTable, out: Output, counters: Counters, folds: Folds) -> None:
+        self._config = config
+        self._flow = config.flow
         self._table = table
         self._out = out
         self._counters = counters
         self._folds = folds
-        self._size = size
-        """The bytes above which a batch is not extended."""
+
+    @property
+    def batch_bytes(self) -> int:
+        """The size above which a batch is not extended. A reload can change it."""
+        config = self._config
+        return min(config.client_limits.frame_bytes, config.durable.queue_bytes, config.flow.queue_bytes) // 8
 
     def space(self, session: Session, replay: Replay) -> int:
         """Return how many notifications the session accepts now."""
@@ -57,7 +60,7 @@ class Feeding:
         """Deliver notifications from the front of a buffer, up to its next checkpoint. Return the cost in µs."""
         has_rule = replay.number in session.folds
         cost_us = RULE_COST if has_rule else DIRECT_COST if session.durable is None else QUEUE_COST
-        taken = _take(buffer, min(space, budget_us // cost_us + 1), self._size)
+        taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
         chunk = _new_of(replay, taken)
         replay.save(chunk)
         if session.guard is not None and len(chunk):

@@ -86,8 +86,7 @@ class Replays:
         self._counters = counters
         self._journal = journal
         self._folds = folds
-        self._size = min(config.client_limits.frame_bytes, config.durable.queue_bytes, config.flow.queue_bytes) // 8
-        self._feeding = Feeding(config.flow, table, out, counters, folds, self._size)
+        self._feeding = Feeding(config, table, out, counters, folds)
         self._cuts = CutRequests(clock, membership, out)
         self.stored: StoredSince | None = None
         """Since when the cluster has stored every publication, as the coordinator reports it."""
@@ -309,7 +308,8 @@ class Replays:
         cursor, end = replay.ahead, replay.end
         if cursor is None or end is None or replay.read_ms is None or self._clock.now_ms < replay.read_ms:
             return
-        if replay.rows.count >= READ_AHEAD or replay.rows.size >= self._size:
+        size = self._feeding.batch_bytes
+        if replay.rows.count >= READ_AHEAD or replay.rows.size >= size:
             return
         held = session.subscriptions.held[replay.number]
         assert held.normal_form is not None, "a closed subscription"
@@ -326,9 +326,7 @@ class Replays:
         since_us, before_us = cursor.since_us, cursor.before_us
         replay.ahead, replay.read_ms, self._reading[held.subscription] = cursor, None, replay
         self._out.append(
-            ReadPast(
-                held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, self._size
-            )
+            ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
         )
 
     def was_read(self, read: PastRead) -> None:
