@@ -19,7 +19,7 @@ EXTRA_OF = {
     **dict.fromkeys(("pyspark", "py4j", "pandas", "matplotlib", "deltalake"), "analytics"),
     **dict.fromkeys(("cronsim", "pyroaring", "cbor2", "google", "tzdata"), "broker"),
     "aiohttp": "web",
-    "re2": "ngsi",
+    **dict.fromkeys(("re2", "httptools"), "ngsi"),
     "psycopg": "postgres",
     "apprise": "apprise",
     "confluent_kafka": "kafka",

@@ -2,6 +2,7 @@
 
 consumer    the loop that reads a durable session, writes to a destination, retries and acknowledges
 urls        which URLs and addresses a webhook may reach
+http_pool   persistent HTTP connections
 sender      sends one HTTP request, and classifies the response
 messages    a notification's id, values and text
 files       reads secrets

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import ipaddress
 import socket
 import ssl
 import time
 from collections.abc import Mapping, Sequence
 from email.utils import mktime_tz, parsedate_tz
+from functools import partial
 from typing import Any
 
-import aiohttp
+import aiohappyeyeballs
+from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from actors.sinks.consumer import DeliveryError, DestinationGoneError, UndeliverableError
+from actors.sinks.http_pool import HttpPool, Response
 from actors.sinks.urls import REFUSED_NETWORKS, Network, is_refused
 
 TIMEOUT_S = 15.0
-RESPONSE_BYTES = 4096
-"""How much of a response's body is read."""
+NEXT_ADDRESS_S = 0.25
+"""How long a connection attempt has before the host's next address is tried too (RFC 8305)."""
 UNDELIVERABLE = (400, 413, 422)
 """The statuses that blame the request's content, so that a retry would fail too."""
 
@@ -45,17 +50,23 @@ class WebhookSender:
     ) -> None:
         self._timeout_s = timeout_s
         self._refused = refused
-        trust = True if ca is None else ssl.create_default_context(cafile=ca)
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=trust, resolver=resolver, socket_factory=self._open_socket),
-            timeout=aiohttp.ClientTimeout(total=timeout_s),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            headers={"User-Agent": "Kittiwake", "Accept-Encoding": "identity"},
-            auto_decompress=False,
+        self._resolver = resolver
+        self._pool = HttpPool(self._connect, None if ca is None else ssl.create_default_context(cafile=ca))
+
+    async def _connect(self, host: str, port: int) -> socket.socket:
+        try:
+            addresses = [str(ipaddress.ip_address(host))]
+        except ValueError:
+            found = await (self._resolver or ThreadedResolver()).resolve(host, port, socket.AF_UNSPEC)
+            addresses = [one["host"] for one in found]
+        infos_of = partial(socket.getaddrinfo, port=port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        return await aiohappyeyeballs.start_connection(
+            [info for address in addresses for info in infos_of(address)],
+            happy_eyeballs_delay=NEXT_ADDRESS_S,
+            socket_factory=self._open_socket,
         )
 
     def _open_socket(self, address_info: Any) -> socket.socket:
-        """Check the address here and not in the resolver, because aiohttp does not resolve literal addresses."""
         family, kind, protocol, _, address = address_info
         if is_refused(address[0], self._refused):
             raise PermissionError(errno.EACCES, f"webhooks may not connect to {address[0]}")
@@ -68,17 +79,17 @@ class WebhookSender:
             UndeliverableError: The status is 400, 413 or 422.
             DestinationGoneError: The status is 410.
             DeliveryError: The status is any other, or there is no response in time.
+            ValueError: A header is invalid.
         """
-        status, text, retry_after = 0, b"", ""
+        response = Response()
         try:
-            async with self._session.request(method, url, data=body, headers=headers, allow_redirects=False) as reply:
-                status, retry_after = reply.status, reply.headers.get("Retry-After", "")
-                # Reading a short body to its end lets the connection be reused.
-                while len(text) < RESPONSE_BYTES and (part := await reply.content.read(RESPONSE_BYTES - len(text))):
-                    text += part
-        except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            if not status:  # otherwise only the body is incomplete, and the status decides
-                raise DeliveryError(f"{url.host}:{url.port}: {self._describe(error)}") from error
+            async with asyncio.timeout(self._timeout_s):
+                await self._pool.request(method, url, headers, body, response)
+        except OSError as error:
+            if not response.status:  # otherwise only the body is incomplete, and the status decides
+                cause = f"no response within {self._timeout_s:g} s" if isinstance(error, TimeoutError) else error
+                raise DeliveryError(f"{url.host}:{url.port}: {cause}") from error
+        status, text = response.status, response.body
         if 200 <= status < 300:
             return status
         detail = "redirects are not followed" if 300 <= status < 400 else text.decode(errors="replace").strip()
@@ -87,19 +98,10 @@ class WebhookSender:
             raise UndeliverableError(reason)
         if status == 410:
             raise DestinationGoneError(reason)
-        raise DeliveryError(reason, retry_after_s(retry_after, time.time()))
-
-    def _describe(self, error: Exception) -> str:
-        if isinstance(error, TimeoutError):
-            return f"no response within {self._timeout_s:g} s"
-        if isinstance(error, aiohttp.ClientConnectorError):
-            return f"cannot connect: {error.os_error}"
-        if isinstance(error, aiohttp.ClientResponseError):
-            return "the response is not valid HTTP"
-        return f"the request failed: {type(error).__name__}"  # aiohttp's messages can contain the URL
+        raise DeliveryError(reason, retry_after_s(response.retry_after, time.time()))
 
     async def close(self) -> None:
-        await self._session.close()
+        self._pool.close()
 
 
 def retry_after_s(header: str, now_s: float) -> float:
