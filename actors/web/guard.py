@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+from functools import lru_cache
 from urllib.parse import urlsplit
 
 from aiohttp import web
@@ -96,6 +97,7 @@ def _content_security_policy(tiles: str | None, embedders: list[str]) -> str:
     )
 
 
+@lru_cache(maxsize=256)
 def _host_name(url: str) -> str:
     try:
         return urlsplit(url).hostname or ""
@@ -103,6 +105,7 @@ def _host_name(url: str) -> str:
         return ""
 
 
+@lru_cache(maxsize=256)  # parsing the same addresses for each request took a tenth of its CPU time
 def _ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         address = ipaddress.ip_address(text)

@@ -7,6 +7,7 @@ failed logins against the caller's address, which the cluster does not see.
 from __future__ import annotations
 
 import base64
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -70,6 +71,7 @@ class Logins:
         return Caller(request, outcome.permission, outcome.guest)
 
 
+@lru_cache(maxsize=256)
 def _is_local(address: str) -> bool:
     return is_loopback(address) or address == "::/64"  # `visitor_address` reduces ::1 to its network
 

@@ -178,7 +178,7 @@ class _Api:
         body, content = bytearray(), request.content
         try:
             try:
-                async with asyncio.timeout(BODY_S):
+                async with asyncio.timeout(None if content.is_eof() else BODY_S):
                     while not content.at_eof():
                         chunk = await content.readany()
                         body += chunk
