@@ -181,7 +181,6 @@ class OutputWriter:
         self._marks_request: ReadOutput | None = None
         self._adopt: tuple[int, ...] | None = None
         self._cuts: deque[CutOutput] = deque(maxlen=CUTS_MAX)
-        self._dropped_us = 0
         self._threads = [
             threading.Thread(target=self._guarded, args=(work,), name=name, daemon=True)
             for name, work in (("output sync", self._sync_loop), ("output seal", self._seal_loop))
@@ -236,7 +235,6 @@ class OutputWriter:
                 raise
             self._errors += 1
             self._full = True
-            self._dropped_us = time.time_ns() // 1000
             reason = f"overloaded: not in the matched output, {error.strerror or error}"
             for one in batch:
                 self._emit(NotStored(one.number, one.matched.rows, reason))
@@ -333,7 +331,6 @@ class OutputWriter:
         if full is not None:
             raise full
         self._full = self._full and not sealed
-        self._writer.log.record_drop(self._dropped_us)
         for cut in cuts if due else ():
             self._emit(OutputCut(cut.token, self._ends(cut.slots)))
             with suppress(ValueError):

@@ -17,6 +17,7 @@ from typing import TypeVar
 
 from actors.uplink.connection import Dialer, EndConnection, log, uptime_us
 from actors.uplink.outbox_file import OutboxFile
+from cluster.output.folders import boot_id
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import Route
@@ -29,21 +30,12 @@ from cluster.uplink.store import DiskError
 TICK_S = 0.25
 LOSS_LOG_S = 60.0
 """The minimum time between two log lines about dropped or refused readings."""
-BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 T = TypeVar("T")
 
 
 def _now() -> Now:
     return Now(uptime_us(), time.time_ns() // 1000)
-
-
-def _boot_id() -> str:
-    """Return the kernel's id of this boot. Without one, every process counts as a new boot."""
-    try:
-        return BOOT_ID.read_text(encoding="ascii").strip()
-    except OSError:
-        return secrets.token_hex(8)
 
 
 class RunningUplink:
@@ -166,7 +158,7 @@ async def running_uplink(
             destination,
             privacy,
             instance=secrets.randbits(63),
-            boot_id=_boot_id(),
+            boot_id=boot_id(),
             now=_now(),
         )
         uplink = RunningUplink(machine, source_dialer, destination_dialer, thread)

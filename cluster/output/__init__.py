@@ -12,6 +12,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     slot_log     commits segments, and fences old writers
     publishing   copies manifests from a store to object storage
     tidying      compaction and retention
+    loss_guard   detects rows that were lost to a power failure or a full disk
     slot_writer  combines all of the above for one exit point slot
     adopting     seals the write-ahead files of slots without an exit point
     reader       reads the log while it is being written
@@ -21,7 +22,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     verify       checks the log's integrity
     number_set   finds duplicate and missing offsets
     disk         the file system interface
-    folders      syncs a local folder
+    folders      syncs a local folder, and identifies the machine's boot
     remote_disk  the interface on pyarrow and fsspec file systems
     s3           the interface on S3-compatible object storage
     errors       the exceptions

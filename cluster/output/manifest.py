@@ -98,7 +98,7 @@ class Checkpoint(msgspec.Struct, frozen=True, kw_only=True, tag="checkpoint", ta
     expired_us: int = 0
     """The latest `time_accepted` of the rows deleted by retention, or 0."""
     lost_us: int = 0
-    """The latest time at which rows were dropped on a full disk or found corrupt, or 0."""
+    """The latest time at which rows were dropped on a full disk, found corrupt or assumed lost, or 0."""
     inherited: int | None = None
     """The offset below which rows were written by a release before 0.5.0. None if such a release wrote this line."""
     format: int = FORMAT

@@ -26,6 +26,7 @@ from dataclasses import dataclass, field
 from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.messages.matched import Matched
 from cluster.output.disk import Disk, File, write_whole
+from cluster.output.loss_guard import LossGuard
 from cluster.output.manifest import Claim, Lost, slot_folder
 from cluster.output.sealing import table_of_rows
 from cluster.output.slot_log import SlotLog
@@ -145,6 +146,7 @@ class SlotWriter:
             and parts[0] != "wal"
             and (parts[1] < self.log.term or name.startswith("_"))
         ]
+        self._guard = None if is_store else LossGuard(local, self.log)  # a store loses no acknowledged row
         self.tidying = Tidying(self.log, settings or TidySettings())
 
     # Appending
@@ -155,7 +157,7 @@ class SlotWriter:
         Uses a single write, because each system call must reacquire the GIL from the sealing thread.
 
         Raises:
-            OSError: The write failed. If the disk is full, nothing was appended.
+            OSError: The write failed. If the disk is full, nothing was appended, and the rows count as lost.
         """
         with self._mutex:
             position, following = self._file.position, self.next
@@ -168,6 +170,8 @@ class SlotWriter:
             except OSError as error:
                 if is_disk_full(error):
                     self._file.cut(position)
+                    if self._guard is not None:
+                        self._guard.dropped(released_us)
                 raise
             self.next = following
             self._appended += len(batch)
@@ -274,6 +278,8 @@ class SlotWriter:
     def seal_all(self, yield_gil: Callable[[], None] = lambda: None) -> int:
         """Convert (seal) all closed write-ahead files to Parquet segments, oldest first, and return their number.
 
+        Also records in the manifest when rows were last dropped on a full disk.
+
         Args:
             yield_gil: Called about every millisecond, to let other threads run.
 
@@ -292,6 +298,8 @@ class SlotWriter:
                     self._unsynced.remove(closed.file)  # its rows are already durable in segments
                     closed.file.close()
             sealed += 1
+        if self._guard is not None:
+            self._guard.record()
         return sealed
 
     def mark_closed(self) -> None:
@@ -422,7 +430,10 @@ class SlotWriter:
     def close(self) -> None:
         """Close the files. Rows not yet converted to Parquet stay in write-ahead files for the next writer."""
         with self._mutex:
-            if not self.open_bytes and not self._closed:
+            is_finished = not self.open_bytes and not self._closed
+            if self._guard is not None:
+                is_finished = self._guard.close(is_sealed=is_finished)
+            if is_finished:  # otherwise the write-ahead file makes another writer adopt the log
                 for path in (self._path, self._names_path, *self._obsolete):
                     self._local.remove(path)
             for file in (self._file, self._names_file, self._marks_file, *self._unsynced):

@@ -6,6 +6,7 @@ import errno
 import fcntl
 import os
 import random
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import pytest
 
 from actors.storage.output_writer import join_output
 from cluster.config import Config, OutputSettings
+from cluster.output import loss_guard
 from cluster.output.adopting import Adopted, adopt, compact
 from cluster.output.disk import File, LocalDisk, RemoteDisk, write_whole
 from cluster.output.errors import OffsetsGoneError, OutputError
@@ -448,3 +450,47 @@ def test_a_damaged_slot_is_named_and_holds_up_no_other(tmp_path: Path) -> None:
     assert {slot: one.failed for slot, one in done.items()} == {1: True, 2: False}
     assert f"{path.name}: line 1, at byte 0, is damaged" in done[1].text
     assert path.read_bytes() == data
+
+
+# Losses that the writer cannot record -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("history", "lost"),
+    [
+        ("crash", None),
+        ("seal stop power", None),
+        ("crash restart seal stop power", None),
+        ("power", "at the restart"),
+        ("seal drop crash", "at the restart"),
+        ("seal drop stop", "at the restart"),
+        ("drop seal drop crash", "at the restart"),
+        ("drop seal crash", "at the drop"),
+    ],
+)
+def test_the_manifest_records_every_loss_and_no_mere_crash(history, lost, monkeypatch):
+    disk, rng, began_us = Disk(), random.Random(1), time.time_ns() // 1000
+    writer = SlotWriter(disk, disk, 1, Claim("run", 1))
+    writer.append([record(rng, {})[0]], START_US)
+    for step in [*history.split(), "restart"]:
+        match step:
+            case "drop":
+                disk.full = True
+                with pytest.raises(OSError, match="no space"):
+                    writer.append([record(rng, {})[0]], START_US)
+                disk.full = False
+            case "seal":
+                writer.rotate()
+                writer.seal_all()
+            case "stop":
+                writer.close()
+            case "crash":
+                disk.restart()
+            case "power":
+                disk.power_cut(rng)
+                monkeypatch.setattr(loss_guard, "boot_id", lambda: "the next boot")
+            case "restart":
+                writer = SlotWriter(disk, disk, 1, Claim("run", 1))
+    lost_us = read_newest(disk, 1).lost_us
+    assert ("at the restart" if lost_us >= began_us else {0: None, START_US: "at the drop"}[lost_us]) == lost
+    assert SlotWriter(disk, disk, 1, Claim("run", 1)).log.manifest.lost_us == lost_us  # recorded only once
