@@ -66,7 +66,7 @@ def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
     """Return the end and the cause of the latest gap in the rows that remain to be read, or (0, "")."""
     gaps = [(read.gone_us, "earlier rows have been deleted by retention, or are damaged")]
     if read.lost_us >= cursor.time_us:
-        gaps.append((read.lost_us, "rows were lost to a full disk or a damaged file"))
+        gaps.append((read.lost_us, "rows may have been lost to a full disk, a power failure or a damaged file"))
     end_us, cause = max(gaps)
     return (end_us, cause) if end_us > cursor.missing_us else (0, "")
 

@@ -101,6 +101,8 @@ class Replay:
     needs_all: bool
     """Whether the first read covers a time at which the subscription was not open, so that it needs `output.all`."""
     opened_ms: int
+    reach_us: int
+    """How far back the subscription began. A slow reader needs no longer permission than that."""
     marks: Watermarks = field(default_factory=lambda: Watermarks(MARKS_KEPT))
     is_accepted: bool = False
     """Whether the first read has shown that the past is complete enough."""

@@ -187,7 +187,8 @@ class Replays:
 
     def _new(self, session: Session, number: int, past: Past, cursor: Cursor) -> Replay:
         journal = None if session.durable is None else self._journal
-        return Replay(number, past, cursor, journal, session.key & SESSION_MASK, past.since != NOW, self._clock.now_ms)
+        key, reach_us = session.key & SESSION_MASK, self._clock.time_us - cursor.since_us
+        return Replay(number, past, cursor, journal, key, past.since != NOW, self._clock.now_ms, reach_us)
 
     def _add(self, session: Session, replay: Replay) -> None:
         session.subscriptions.replays[replay.number] = replay
@@ -315,9 +316,6 @@ class Replays:
         assert held.normal_form is not None, "a closed subscription"
         if held.subscription in self._reading:
             return  # an earlier subscription with this number is still being read for
-        if not cursor.is_caught_up and replay.past.since != NOW and not session.permission.past_us:
-            self._fail(session, replay, "permission", "permission: this user may no longer read stored publications")
-            return
         if any(offset > end.get(slot, 0) for slot, offset in cursor.offsets.items()):
             cursor = replace(cursor, since_us=cursor.time_us, offsets={})
             if not self._skip(session, replay, self._clock.time_us, "the matched output has been replaced"):
@@ -366,7 +364,8 @@ class Replays:
         """Report a gap in the output, and return whether the subscription continues."""
         reason = incomplete(end_us, cause)
         self._counters["past_gaps"] += 1
-        if not replay.past.is_partial:
+        # A running condition continues: ending it would silence its alarms until somebody defines it again.
+        if not replay.past.is_partial and not (session.is_condition and replay.is_accepted):
             self._fail(session, replay, INCOMPLETE, f"{reason}; 'partial' accepts what is stored")
             return False
         replay.gaps += 1
@@ -401,6 +400,7 @@ class Replays:
     def _advance(self, session: Session, replay: Replay, budget_us: int) -> int:
         """Deliver a subscription's buffered notifications, and read more. Return the cost in microseconds."""
         cost_us = 0
+        self._check_permission(session, replay)
         while self._is_running(session, replay):
             buffer = replay.backlog if replay.is_live else replay.rows
             if buffer is None or not buffer.items or (space := self._feeding.space(session, replay)) <= 0:
@@ -416,6 +416,16 @@ class Replays:
             else:
                 cost_us += self._feeding.feed(session, replay, buffer, space, budget_us - cost_us)
         return cost_us
+
+    def _check_permission(self, session: Session, replay: Replay) -> None:
+        """End a subscription that is still reading publications which its user's `past` no longer covers."""
+        cursor = replay.cursor
+        is_reading = replay.end is not None and not cursor.is_caught_up and replay.past.since != NOW
+        if is_reading and self._is_running(session, replay):
+            try:
+                session.permission.check_past(min(replay.reach_us, self._clock.time_us - cursor.time_us))
+            except RefusedError as error:
+                self._fail(session, replay, error.code, error.reason)
 
     def _reach(self, session: Session, replay: Replay, checkpoint: Checkpoint) -> None:
         """Move the cursor. At a cut, go live if the backlog is complete, or end if `before` has passed."""

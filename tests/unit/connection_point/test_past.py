@@ -11,6 +11,7 @@ import pytest
 from cluster.config import config_from
 from cluster.connection_point.past import replays
 from cluster.errors import FilterError, RefusedError
+from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
 from tests import manual
 from tests.unit.conversation import conversation
@@ -79,6 +80,40 @@ async def test_a_narrowed_permission_applies_to_the_rest_of_the_past():
         assert [n for one in await subscription.caught_up() if (n := one.attributes["n"]) > 1] == list(range(590, 600))
         with pytest.raises(RefusedError, match="of the last 1h"):
             await client.define("ana/old", silent="1m", per="n", warm="2h")
+
+
+@pytest.mark.parametrize("past", ["none", "10m", "30m"])
+@conversation
+async def test_a_shortened_permission_ends_a_subscription_that_is_reading_older_rows(past):
+    async with (
+        stored(users=users_with("all")) as cluster,
+        cluster.connect(user="d") as sensor,
+        cluster.connect(user="ana", receive_window=2) as client,
+    ):
+        await sensor.publish_many({"n": n} for n in range(20))
+        subscription = await client.subscribe(since="30m")
+        await cluster.change_users(users_with("all", past))
+        if past == "30m":
+            assert await numbers(subscription, 20) == list(range(20))
+        else:
+            with pytest.raises(RefusedError, match="the key 'past' of the role 'reader'"):
+                await numbers(subscription, 3)
+
+
+@conversation
+async def test_a_gap_ends_a_subscription_but_not_a_running_condition(monkeypatch):
+    monkeypatch.setattr(replays, "CUT_MS", 0)
+    async with stored() as cluster, cluster.connect() as client:
+        alarms = await client.subscribe("condition == 'hot'")
+        await client.define("hot", "exists temp", when="temp > 8", per="truck", warm="1h")
+        plain = await client.subscribe("exists temp", since="1h")
+        await plain.caught_up()
+        monkeypatch.setattr(replays, "missing_rows", lambda *_: (1, "a power failure"))
+        cluster._assembly.roles[Peer(CONNECTION_POINT, 0)].machine.parts.replays.recover()
+        with pytest.raises(RefusedError, match="a power failure"):
+            await anext(plain)
+        await client.publish({"truck": "a", "temp": 9})
+        assert (await anext(alarms)).attributes["what"] == "entered"
 
 
 @conversation
