@@ -192,6 +192,7 @@ def _describe_subscriber(subscriber: Document) -> list[str]:
         f"client:   {subscriber['client_id']}, {', '.join(stand)}",
         f"subscription: {subscription['number']} (id {subscription['id']}), "
         f"policy {subscription['policy'] or 'unknown'}, "
+        f"{'' if subscription.get('wakes', True) else 'wakes no sources, '}"
         f"{'in force' if subscription['confirmed'] else 'not in force yet'}",
     ]
     if "rule" in subscription:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from cluster.connection_point.interest.wishes import split_passive
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
@@ -118,10 +119,11 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
 
 def _filters(session: Session) -> list[dict[str, Any]]:
     held = session.subscription_texts
-    return [
-        {"number": number, "filter": _cut(held[number].filter), "policy": held[number].policy}
-        for number in islice(held, FILTERS_MAX)
-    ]
+    rows = []
+    for number in islice(held, FILTERS_MAX):
+        policy, wakes = split_passive(held[number].policy)
+        rows.append({"number": number, "filter": _cut(held[number].filter), "policy": policy, "wakes": wakes})
+    return rows
 
 
 def _cut(text: str) -> str:

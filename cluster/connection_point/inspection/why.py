@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from cluster.connection_point.delivery.queue.recent import Recent, columns_of, look
+from cluster.connection_point.interest.wishes import split_passive
 from cluster.folding.skips import Skip
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
@@ -83,11 +84,13 @@ def _subscriber(
     number = request.number
     if number in session.subscriptions.held:
         change = session.subscriptions.held[number]
-        asked = session.subscriptions.asked.get(number)
+        asked, held = session.subscriptions.asked.get(number), session.subscription_texts.get(number)
+        policy, wakes = (None, True) if held is None else split_passive(held.policy)
         facts["subscription"] = {
             "id": subscription_id(session.key, number),
             "number": number,
-            "policy": None if asked is None else asked.policy,
+            "policy": policy,
+            "wakes": wakes,
             "asked_us": None if asked is None else asked.asked_us,
             "change": change.change,
             "confirmed": not is_pending(change.change),

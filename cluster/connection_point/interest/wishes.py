@@ -43,7 +43,13 @@ class Wish:
 def wakes(session: Session, number: int) -> bool:
     """Return the `Subscribe.wakes` of an open subscription."""
     held = session.subscription_texts.get(number)
-    return held is None or held.policy.startswith(SHARED_POLICY) or not held.policy.endswith(PASSIVE)
+    return held is None or split_passive(held.policy)[1]
+
+
+def split_passive(stored: str) -> tuple[str, bool]:
+    """Split a subscription's stored policy into the policy that the client asked for, and `Subscribe.wakes`."""
+    policy = stored if stored.startswith(SHARED_POLICY) else stored.removesuffix(PASSIVE)
+    return policy, policy == stored
 
 
 class Wishes:

@@ -61,6 +61,9 @@ async def test_the_cupus_source_wakes_for_the_box_around_it_and_not_for_another(
 async def test_passive_and_own_subscriptions_wake_nobody_but_receive():
     async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("log") as log:
         passive = await log.subscribe("true", wakes=False)
+        (listed,) = (await cluster.admin.clients("log"))["clients"][0]["filters"]
+        explained = (await cluster.admin.why({}, client_id="log", number=listed["number"]))["subscriber"]
+        assert [(one["policy"], one["wakes"]) for one in (listed, explained["subscription"])] == [("block", False)] * 2
         await sensor.subscribe("no2 > 0")
         source = await sensor.advertise(no2=(0, 400))
         assert not source.wanted

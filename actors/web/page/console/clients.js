@@ -92,8 +92,8 @@ function stateOf({ holds_publishers, connected, reads, behind, waiting, notifica
 
 /** @param {any} client */
 function clientView({ client_id, user, address, connection_point, published, sent, subscriptions, filters }) {
-  const filterView = (/** @type {any} */ { number, filter, policy }) => html`<li>
-    <span class="origin"><b>Subscription ${number}</b> with policy ${policy}</span>
+  const filterView = (/** @type {any} */ { number, filter, policy, wakes }) => html`<li>
+    <span class="origin"><b>Subscription ${number}</b> with policy ${policy}${wakes === false ? ", wakes no sources" : nothing}</span>
     <a href=${link("try", { filter })}><code>${filter}</code></a>
   </li>`;
   return html`<section class="card stack">

@@ -37,7 +37,7 @@ async def test_clients_of_all_connection_points_come_in_the_order_asked_for():
         assert column(await clients("r"), "published") == [("roof", 10)]
         exact, longer = (await clients("lab", "name"))["clients"]
         assert (exact["connected"], exact["durable"], longer["connection_point"]) == (False, True, 1)
-        assert exact["filters"] == [{"number": 0, "filter": "n >= 2", "policy": "block"}]
+        assert exact["filters"] == [{"number": 0, "filter": "n >= 2", "policy": "block", "wakes": True}]
         assert "filters" not in longer
         for name, wrong in (("top", 101), ("order", "age"), ("prefix", 7)):
             with pytest.raises(KittiwakeError, match=name):
