@@ -117,12 +117,16 @@ class ChildProcess:
 
 
 async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
-    try:
-        await asyncio.wait_for(process.wait(), END_S)
-    except TimeoutError:
+    def kill() -> None:
         with contextlib.suppress(ProcessLookupError):
             process.kill()
+
+    # Not `asyncio.timeout`: this runs in a cancelled task, where Python 3.11.2 raises CancelledError at the limit.
+    timer = asyncio.get_running_loop().call_later(END_S, kill)
+    try:
         await process.wait()
+    finally:
+        timer.cancel()
 
 
 async def open_stdin() -> asyncio.StreamReader:

@@ -76,7 +76,6 @@ class ClusterServices:
         self._thread = ThreadPoolExecutor(1, "services")
         self._users_digest: bytes | None = b""  # matches neither a document nor its absence
         self._is_recorded = False
-        self._is_closed = False
         self._ray = RayFacts()
         self._ray_query: asyncio.Future[dict[str, Any]] | None = None
         self._stopping: asyncio.Task[None] | None = None
@@ -93,7 +92,6 @@ class ClusterServices:
                 self._repeat(self._serve_page, FACTS_S)
 
     async def close(self) -> None:
-        self._is_closed = True
         for task in self._tasks:
             task.cancel()
         await asyncio.wait(self._tasks)
@@ -105,15 +103,14 @@ class ClusterServices:
     def _repeat(self, step: Callable[[], Coroutine[Any, Any, None]], pause_s: float) -> None:
         async def repeat() -> None:
             reported = ""
-            # Before Python 3.12, `wait_for` swallows a cancellation that arrives together with its result.
-            while not self._is_closed:
+            while True:
                 try:
                     await step()
                     reported = ""
                 except Exception as error:  # a failed task must not end the coordinator
                     if reported != (reported := str(error)):
                         log.warning("%s; retrying", error, exc_info=not isinstance(error, KittiwakeError))
-                await asyncio.sleep(0 if self._is_closed else pause_s)
+                await asyncio.sleep(pause_s)
 
         self._tasks.append(asyncio.get_running_loop().create_task(repeat()))
 
@@ -155,7 +152,8 @@ class ClusterServices:
             (lambda: in_own_thread(self._delete_record), 2 * FACTS_S),
         ):
             try:
-                await asyncio.wait_for(step(), limit_s)
+                async with asyncio.timeout(limit_s):
+                    await step()
             except Exception as error:
                 log.warning("a step of the shutdown failed: %r", error)
         await in_own_thread(kill_self)
@@ -181,7 +179,8 @@ class ClusterServices:
         if self._ray_query is None or self._ray_query.done():
             self._ray_query = asyncio.ensure_future(in_own_thread(self._ray.read))
         try:
-            self._environment["ray"] = await asyncio.wait_for(asyncio.shield(self._ray_query), FACTS_S)
+            async with asyncio.timeout(FACTS_S):
+                self._environment["ray"] = await asyncio.shield(self._ray_query)
         except Exception as error:
             self._environment["ray"] = {"error": str(error).partition("\n")[0] or "no response"}
 

@@ -96,7 +96,8 @@ class Broker:
 
         host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
         try:
-            _, writer = await asyncio.wait_for(asyncio.open_connection(host.strip("[]"), int(port)), RAY_ANSWERS_S)
+            async with asyncio.timeout(RAY_ANSWERS_S):
+                _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
         except OSError:  # includes TimeoutError
             return False
         writer.close()
@@ -335,7 +336,8 @@ async def start_cluster(
                 first.append((name, ray.remote(RoleActor).options(**options).remote(config.output.path is not None)))
                 first[-1][1].begin.remote()
         patience_s = config.ray.start_timeout_s
-        address = await asyncio.wait_for(_wait(coordinator.start.remote(fresh, first)), patience_s)
+        async with asyncio.timeout(patience_s):
+            address = await coordinator.start.remote(fresh, first)
         run = RunFile(
             config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
         )

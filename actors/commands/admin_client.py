@@ -71,7 +71,6 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
                     run = await asyncio.to_thread(_relocate, config, run)
                 except StoreError as error:
                     lookup_failure = f"; it may have moved, but the store cannot be asked: {error}"
-            # Not `wait_for`: before Python 3.12, it swallows a cancellation that arrives together with the answer.
             async with asyncio.timeout(ANSWER_S):
                 return await _ask(run, request)
         except (TimeoutError, OSError) as error:

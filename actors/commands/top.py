@@ -136,7 +136,8 @@ class Live:
                 self._show(view)
                 while not self._ended.is_set():
                     with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(self._ended.wait(), interval_s)
+                        async with asyncio.timeout(interval_s):
+                            await self._ended.wait()
                     if not self._ended.is_set():
                         await self._refresh()
             finally:

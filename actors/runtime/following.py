@@ -34,16 +34,16 @@ async def announce(shell: Shell, members: Iterable[Member], address: tuple[str, 
     """Report a new coordinator's address to these slices, skipping those that stay unreachable for ANNOUNCE_S."""
 
     async def reach(member: Member) -> None:
-        while not shell.is_stopped:
-            try:
-                await shell.lanes.announce(member, address)
-            except OSError:
-                await asyncio.sleep(REDIAL_S)
-            else:
-                return
+        async with asyncio.timeout(ANNOUNCE_S):
+            while not shell.is_stopped:
+                try:
+                    await shell.lanes.announce(member, address)
+                except OSError:
+                    await asyncio.sleep(REDIAL_S)
+                else:
+                    return
 
-    calls = [asyncio.wait_for(reach(member), ANNOUNCE_S) for member in members]
-    await asyncio.gather(*calls, return_exceptions=True)
+    await asyncio.gather(*map(reach, members), return_exceptions=True)
 
 
 class CoordinatorFollower:

@@ -54,7 +54,8 @@ class NodeWatch:
         """Start listing the nodes, and return the first report, which is empty if Ray has not answered in time."""
         self._keep(asyncio.create_task(self._keep_listing()))
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._listed.wait(), FIRST_LIST_S)
+            async with asyncio.timeout(FIRST_LIST_S):
+                await self._listed.wait()
         if probes := self._probe_all():
             await asyncio.wait(probes, timeout=PROBE_S)
         return self._report() or Nodes([])

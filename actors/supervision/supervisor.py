@@ -204,7 +204,8 @@ class RaySupervisor:
             return
         if patient:
             with contextlib.suppress(Exception):  # it may be dead or unresponsive
-                await asyncio.wait_for(call(actor.stop), STOP_S)
+                async with asyncio.timeout(STOP_S):
+                    await call(actor.stop)
         with contextlib.suppress(Exception):
             await in_own_thread(_kill, actor)
 

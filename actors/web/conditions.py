@@ -71,7 +71,8 @@ class ConditionAlarms:
         self._wanted_s = time.monotonic()
         self._wanted.set()
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._answered.wait(), PATIENCE_S)
+            async with asyncio.timeout(PATIENCE_S):
+                await self._answered.wait()
         if time.monotonic() - self._body_s > FRESH_S:
             self._body, self._body_s = self._document(), time.monotonic()
         response = web.Response(body=self._body, content_type="application/json", headers={"Cache-Control": "no-store"})

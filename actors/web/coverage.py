@@ -72,7 +72,8 @@ class Coverage:
 
     async def _refresh(self) -> None:
         if time.monotonic() - self._listed_s > FRESH_S:
-            self._cards, self._regions = await asyncio.wait_for(self._sources(), PATIENCE_S), {}
+            async with asyncio.timeout(PATIENCE_S):
+                self._cards, self._regions = await self._sources(), {}
             self._listed_s = time.monotonic()
 
     def _current_stations(self, quantity: str) -> set[Box]:

@@ -76,7 +76,8 @@ class VisitorSockets:
         except RefusedError as error:
             reason = str(error).encode()[:CLOSE_REASON_BYTES].decode(errors="ignore").encode()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason), CLOSE_S)
+                async with asyncio.timeout(CLOSE_S):
+                    await websocket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason)
         finally:
             # A graceful close would wait forever for a stalled browser to read the buffered data.
             asyncio.get_running_loop().call_later(CLOSE_S, transport.abort)
