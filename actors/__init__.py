@@ -8,6 +8,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     child_process.py  runs the web and sink processes, and restarts them
     pausable.py    read-side backpressure for asyncio protocols
     process_table.py  reads processes and their listening sockets
+    secret_files.py  reads files with passwords
     mosquitto/     conversion of a Mosquitto configuration
     listener/      client sockets of a connection point: TCP, TLS and WebSocket
     storage/       the files that connection points, exit points and the coordinator write

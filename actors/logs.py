@@ -15,9 +15,9 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
-from datetime import UTC, datetime
 
 from cluster.config.logs import LogSettings
+from cluster.timestamps import iso_text
 
 PERIOD_S = 30.0
 EQUAL_LINES, SIMILAR_LINES = 3, 20
@@ -68,7 +68,7 @@ def forward(line: str, source: str) -> None:
 
 def timestamp(seconds: float) -> str:
     """Format a Unix time for the log, such as `2026-03-01T09:30:00.250Z`."""
-    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return iso_text(round(seconds * 1e6), "milliseconds")
 
 
 def _print(line: str) -> None:

@@ -15,6 +15,7 @@ from typing import NamedTuple, TypedDict
 
 from cluster.duration import Duration, seconds_of
 from cluster.errors import FilterError
+from cluster.timestamps import iso_text
 
 Moment = Duration | datetime
 """A point in time: "now", a duration before now such as "24h", a datetime, or ISO 8601 text (UTC without a zone)."""
@@ -129,15 +130,9 @@ def age_us(moment: str) -> int:
     return 1 << 62 if moment[4:5] == "-" else -time_us(moment, 0)
 
 
-def moment_at(time_us: int) -> str:
-    """Return the moment, in ISO 8601, for a time in microseconds since 1970."""
-    seconds, fraction = divmod(time_us, 1_000_000)
-    return datetime.fromtimestamp(seconds, UTC).replace(microsecond=fraction).isoformat().replace("+00:00", "Z")
-
-
 def _written(moment: Moment, name: str) -> str:
     if isinstance(moment, datetime):
-        return moment_at(round(moment.timestamp() * 1e6))
+        return iso_text(round(moment.timestamp() * 1e6))
     return _checked(moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}", name) or _checked(" ", name)
 
 
@@ -150,7 +145,7 @@ def _checked(written: str, name: str, position: int | None = None) -> str:
     try:
         found_us = time_us(moment, 0, name)
         if moment[4:5] == "-":
-            return moment_at(found_us)
+            return iso_text(found_us)
     except (ValueError, OverflowError) as error:
         raise FilterError(str(error), position=position) from None
     if moment == NOW or re.fullmatch(_DURATION, moment):

@@ -1,4 +1,4 @@
-"""Parses the timestamps in readings, for files, rules and the map.
+"""Parses the timestamps in readings, for files, rules and the map, and formats times.
 
 A number is Unix time in seconds, milliseconds, microseconds or nanoseconds, detected by magnitude. Text is such a
 number, ISO 8601, a date as in HTTP headers, or a date such as 02/03/2026, for which the caller gives the order of day
@@ -8,7 +8,7 @@ and month.
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final
 
 Timestamp = bool | int | float | str | None
@@ -97,3 +97,12 @@ def _year_first_or_named(text: str) -> datetime:
         text = _NAMED_MONTH.sub(lambda found: f"{found[3]}-{_MONTHS.index(found[2]) + 1}-{found[1]}", text.upper())
         text = _YEAR_FIRST.sub(lambda found: f"{found[1]}-{found[2]:0>2}-{found[3]:0>2}", text)
         return datetime.fromisoformat(_UTC.sub("Z", _OFFSET.sub(r"\1", text)))
+
+
+def iso_text(unix_us: int, precision: str = "auto") -> str:
+    """Format a Unix time in ISO 8601, such as `2026-03-01T09:30:00.250Z`. `precision` is `isoformat`'s `timespec`.
+
+    Raises:
+        OverflowError: The time is outside the years 1 to 9999.
+    """
+    return (datetime(1970, 1, 1) + timedelta(microseconds=unix_us)).isoformat(timespec=precision) + "Z"

@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
-    ("errors", "messages", "duration", "clock", "loopback", "timestamps"),
+    ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities"),
     ("wire", "yaml_lines", "past"),
     ("language",),
     ("folding",),
@@ -81,7 +81,7 @@ ALLOWED = {
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",
     ("cluster.past", "datetime"): "it parses and prints the times that it is given",
-    ("cluster.timestamps", "datetime"): "it parses the timestamps that it is given",
+    ("cluster.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
     ("cluster.folding.spans", "datetime"): "the local calendar of a time that it is given",
     ("cluster.ngsi.syntax", "datetime"): "it parses and prints the dates that it is given",
     ("cluster.users.document", "pathlib"): "read_users reads a file, for those who act",

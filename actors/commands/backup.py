@@ -12,11 +12,11 @@ from actors.backup.archive import CONFIG_FILE, Index, open_archive
 from actors.backup.making import make_backup
 from actors.backup.restoring import restore_backup
 from actors.commands.choosing import chosen_config, given_config, running_in
-from actors.commands.operations import size
 from actors.commands.options import cluster_option, plural
 from actors.commands.reload import file_of
 from actors.startup.run_files import running
 from cluster.config import Config, load_config
+from cluster.quantities import size_text
 
 PATH = click.Path(path_type=Path)
 
@@ -38,7 +38,7 @@ def backup(file: Path, config_path: str | None, directory: Path | None, without_
     """
     config, path = _cluster(config_path, directory)
     index = make_backup(config, path, file, with_output=not without_output, replaces=force)
-    _describe(f"{file} ({size(file.stat().st_size)}, verified) has", index)
+    _describe(f"{file} ({size_text(file.stat().st_size)}, verified) has", index)
 
 
 @click.command(short_help="Verify a backup, and restore it in a new folder.")
@@ -82,7 +82,7 @@ def _cluster(config_path: str | None, directory: Path | None) -> tuple[Config, P
 
 
 def _describe(subject: str, index: Index) -> None:
-    contents = f"{plural(len(index.files), 'file')}, {size(index.bytes)}"
+    contents = f"{plural(len(index.files), 'file')}, {size_text(index.bytes)}"
     click.echo(f"{subject} the cluster {index.cluster!r} as of {index.time}: {contents}")
     for note in index.notes:
         click.echo(f"warning: {note}", err=True)

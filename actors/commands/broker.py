@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from actors.commands.choosing import given_config
 from actors.commands.failures import Interrupted
-from actors.commands.operations import duration, grid_words, has_copies
+from actors.commands.operations import grid_words, has_copies
 from actors.commands.options import config_option, plural
 from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lines
@@ -31,6 +31,7 @@ from cluster.config import Config, kept_directory, load_config, read_yaml
 from cluster.errors import KittiwakeError
 from cluster.loopback import is_loopback
 from cluster.messages import MATCHER
+from cluster.quantities import duration_text
 
 if TYPE_CHECKING:
     from actors.edge.site import Site
@@ -363,7 +364,7 @@ class Incidents:
         recovered = document.get("recovered", 0)
         if recovered > self._recovered:
             for one in document["recoveries"][self._recovered - recovered :]:
-                took = duration(sum(one["phases_ms"].values()))
+                took = duration_text(sum(one["phases_ms"].values()) / 1000)
                 # A recovery may start and finish between two polls.
                 lines += self.once([f"lost {name}" for name in one["replaced"]])
                 lines.append(Info(f"recovered {', '.join(one['replaced'])} in {took}"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from actors.commands.options import plural
+from cluster.quantities import duration_text, size_text
 
 Document = dict[str, Any]
 
@@ -42,21 +43,6 @@ def grid_change(before: Document | None, after: Document | None, arrow: str = "-
     return " (" + f" {arrow} ".join(f"{one['partitions']} x {one['copies']}" for one in (before, after)) + ")"
 
 
-def size(count: int) -> str:
-    """Format a byte count: `999 B`, `1.5 kB`, `12 MB`."""
-    number = float(count)
-    for unit in ("B", "kB", "MB"):
-        if number < 999.5:
-            return f"{number:.3g} {unit}"
-        number /= 1000
-    return f"{number:,.3g} GB" if number < 999.5 else f"{number:,.0f} GB"
-
-
-def duration(milliseconds: int) -> str:
-    """Format a duration: `999 ms`, `12.3 s`."""
-    return f"{milliseconds} ms" if milliseconds < 1000 else f"{milliseconds / 1000:.1f} s"
-
-
 def phases(operation: Document) -> dict[str, int]:
     """Return the total milliseconds that a scaling operation has spent in each phase."""
     sums: dict[str, int] = {}
@@ -70,9 +56,9 @@ def describe_operation(operation: Document) -> str:
     parts = [
         f"operation {operation['number']} ({changes(operation['former'], operation['wanted'])}): {operation['state']}",
         f"{operation['groups_moved']} of at least {operation['groups_minimum']} key groups moved",
-        f"{plural(operation['entries'], 'subscription')} ({size(operation['bytes'])}) copied",
+        f"{plural(operation['entries'], 'subscription')} ({size_text(operation['bytes'])}) copied",
         plural(len(operation["steps"]), "view change"),
-        duration(operation["duration_ms"]),
+        duration_text(operation["duration_ms"] / 1000),
     ]
     return ", ".join(parts) + (f"; {operation['reason']}" if operation["reason"] else "")
 
@@ -99,8 +85,8 @@ def describe_history(operations: list[Document]) -> str:
                 operation["state"],
                 f"{operation['groups_moved']}/{operation['groups_minimum']}",
                 f"{operation['entries']:,}",
-                size(operation["bytes"]),
-                duration(operation["duration_ms"]),
+                size_text(operation["bytes"]),
+                duration_text(operation["duration_ms"] / 1000),
                 str(len(operation["steps"])),
                 " ".join(f"{phase}={spent}" for phase, spent in phases(operation).items()) or "-",
                 operation["reason"] or "",
@@ -117,7 +103,7 @@ def describe_plan(plan: Document) -> str:
         lines.append(f"{what}: {', '.join(slots) or 'nothing'}")
     lines.append(
         f"move: {plan['groups_moved']} key groups (at least {plan['groups_minimum']}), "
-        f"about {size(plan['bytes_moved_about'])}"
+        f"about {size_text(plan['bytes_moved_about'])}"
     )
     lines += [f"  matcher {move}: {count}" for move, count in plan["moves"].items()]
     lines.append(f"strategy: {plan['strategy']}, about {plural(plan['view_changes_about'], 'view change')}")

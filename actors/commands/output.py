@@ -14,11 +14,12 @@ import click
 
 from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
-from actors.commands.operations import size, table
+from actors.commands.operations import table
 from actors.commands.options import cluster_option, plural
 from actors.storage.database import StoreUnavailable
 from cluster.config import Config, StoreSettings
 from cluster.errors import ConfigError
+from cluster.quantities import size_text
 
 if TYPE_CHECKING:
     from actors.storage.output_storage import OutputStorage
@@ -107,7 +108,7 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool) -> 
             click.echo(msgspec.json.encode(one))
         return
     rows = [
-        (str(one.slot), f"{one.first:,}", f"{one.last:,}", f"{one.rows:,}", size(one.bytes), one.path)
+        (str(one.slot), f"{one.first:,}", f"{one.last:,}", f"{one.rows:,}", size_text(one.bytes), one.path)
         for one in segments
     ]
     click.echo(table([("slot", "first", "last", "rows", "size", "segment"), *rows]))

@@ -22,6 +22,7 @@ from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import describe_report, show_troubles
 from cluster.client import Acknowledge
 from cluster.errors import RejectedError
+from cluster.quantities import duration_text
 from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, ReadingsReport, TableOptions, open_readings
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
@@ -118,7 +119,7 @@ def replay(
         speed = speed if given else DEMO_SPEED
         readings: Readings = last_year(time.time())
         if speed is not None:
-            click.echo(f"a made-up city, its last year in {describe_duration(365 * 86_400 / speed)}", err=True)
+            click.echo(f"a made-up city, its last year in {duration_text(365 * 86_400 / speed)}", err=True)
     else:
         readings = open_readings(path, format, table)
         show_form(readings)
@@ -204,18 +205,10 @@ def describe_pace(times: Times, speed: float) -> str:
     text += "" if times.form == "seconds" else f" ({times.form})"
     text += "" if times.ascending else ", which runs backwards in places: sorted, the oldest first"
     span = times.last - times.first
-    text += f"; {describe_duration(span)} of readings in {describe_duration(span / speed)}"
+    text += f"; {duration_text(span)} of readings in {duration_text(span / speed)}"
     if times.unread:
         text += f"; {plural(times.unread, 'reading')} with a time that cannot be read, as {times.example!r}"
     return text
-
-
-def describe_duration(seconds: float) -> str:
-    """Format a duration, such as `45 s` or `2.5 h`, in the largest unit that gives a value of at least 2."""
-    for unit, size in (("days", 86_400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.3g} {unit}"
-    return f"{seconds:.3g} s"
 
 
 def _counted(publications: Iterable[Publication], outcome: ReplayOutcome) -> Iterator[Publication]:

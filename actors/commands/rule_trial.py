@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import click
@@ -24,12 +23,10 @@ from cluster.language.context import Context
 from cluster.readings.ordering import by_time
 from cluster.readings.source import Publication, ReadingsError
 from cluster.readings.times import Times, survey_times
-from cluster.timestamps import Order
+from cluster.timestamps import Order, iso_text
 
 PRINTABLE_US = 6 * 10**16
 """Timestamps are clamped to plus or minus this value for printing, because `datetime` has a limited range."""
-
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def recorded_times(readings: Iterable[Publication], attribute: str, dates: Order | None) -> Times | None:
@@ -90,9 +87,7 @@ def _print(results: list[RuleResult]) -> None:
     for one in results:
         key = None if one.key is None else key_values(one.key)
         line: dict[str, Any] = {
-            "time": (_EPOCH + timedelta(microseconds=min(max(one.at_us, -PRINTABLE_US), PRINTABLE_US)))
-            .isoformat()
-            .replace("+00:00", "Z"),
+            "time": iso_text(min(max(one.at_us, -PRINTABLE_US), PRINTABLE_US)),
             "what": one.what,
             "per": key[0] if key is not None and len(key) == 1 else key,
             "at": one.at_us / SECOND,

@@ -11,10 +11,11 @@ import msgspec
 
 from actors.commands.choosing import chosen_config, given_file, named_config
 from actors.commands.failures import CommandFailure
-from actors.commands.operations import duration, table
+from actors.commands.operations import table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from cluster.config import Config
+from cluster.quantities import duration_text
 
 EXAMPLE = '{"test": true}'
 
@@ -64,8 +65,8 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
         keys = ("queued", "delivered", "dead_letters", "dropped")
         queued, *counts = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
         state = one["state"] + (", previous filter" if one.get("has_previous_filter") else "")
-        lag = duration(round(1000 * one["lag_s"])) if one.get("lag_s") else "-"
-        age = duration(max(0, round(1000 * (time.time() - (one.get("last_failure") or 0)))))
+        lag = duration_text(one["lag_s"]) if one.get("lag_s") else "-"
+        age = duration_text(max(0, time.time() - (one.get("last_failure") or 0)))
         error = f"{age} ago: {one['error']}" if one.get("error") else ""
         rows.append((name, one.get("kind", "-"), state, queued, lag, *counts, error))
     click.echo(json.dumps(sinks, indent=2) if as_json else table(rows) if sinks else "this cluster has no sinks")

@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from actors.commands.choosing import chosen_config
-from actors.commands.operations import describe_drain, describe_operation, duration, grid_words, has_copies, table
+from actors.commands.operations import describe_drain, describe_operation, grid_words, has_copies, table
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.reload import file_of
 from actors.commands.running import run
@@ -26,6 +26,7 @@ from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.folding.skips import REASONS
+from cluster.quantities import duration_text
 
 ADDRESSES = 4
 """Maximum number of connection point addresses shown without -v."""
@@ -239,8 +240,8 @@ def rules_line(document: Mapping[str, Any]) -> list[str]:
     return [
         f"{plural(total('folds'), 'rule')} with {plural(total('fold_rows'), 'key')} in "
         f"{total('fold_bytes') / 1e6:,.1f} MB: {total('folded'):,} processed, {total('told'):,} emitted, "
-        f"{total('told_late'):,} late, {total('fold_restarts'):,} restarted; clock {duration(behind_ms)} behind"
-        + (f"; skipped: {', '.join(skipped)}" if skipped else "")
+        f"{total('told_late'):,} late, {total('fold_restarts'):,} restarted; "
+        f"clock {duration_text(behind_ms / 1000)} behind" + (f"; skipped: {', '.join(skipped)}" if skipped else "")
     ]
 
 
@@ -280,7 +281,7 @@ def describe(document: dict[str, Any]) -> str:
         lines.append(describe_operation(operation))
     recovery = document.get("recovery")
     if recovery is not None:
-        where = f"{recovery['phase']}, since {duration(recovery['for_ms'])}"
+        where = f"{recovery['phase']}, since {duration_text(recovery['for_ms'] / 1000)}"
         lines.append(f"recovering {', '.join(recovery['replaced'])}: {where}")
         lines += [f"  {name}: {why}" for name, why in recovery["troubles"].items()]
     rows: list[tuple[str, ...]] = [("LAYER", "SLOT", "STATE", "PID", "CLIENTS CONNECT TO", "COUNTERS")]

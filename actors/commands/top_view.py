@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from actors.commands.operations import changes, duration, grid_change, grid_words, has_copies, size
+from actors.commands.operations import changes, grid_change, grid_words, has_copies
 from actors.commands.options import plural
 from cluster.messages import CONNECTION_POINT, MATCHER
+from cluster.quantities import duration_text, size_text
 
 Document = dict[str, Any]
 Style = Literal["", "bold", "dim", "head", "green", "yellow", "red"]
@@ -130,7 +131,9 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
     recovery = status.get("recovery")
     if recovery is not None:
         who = ", ".join(recovery["replaced"])
-        lines.append([(f"recovering {who}: {recovery['phase']}, since {duration(recovery['for_ms'])}", "red")])
+        lines.append(
+            [(f"recovering {who}: {recovery['phase']}, since {duration_text(recovery['for_ms'] / 1000)}", "red")]
+        )
         lines += [[(f"  {name}: {why}", "red")] for name, why in recovery["troubles"].items()]
     operation = status.get("operation")
     if operation is not None and operation["state"] == "running":
@@ -273,7 +276,7 @@ def _counted(name: str) -> Callable[[_Row], Segment]:
 
 def _memory(row: _Row) -> Segment:
     value = row.of.get("resident_bytes")
-    return "" if not value else size(value), ""
+    return "" if not value else size_text(value), ""
 
 
 COLUMNS = (
@@ -349,7 +352,7 @@ def _decision(entry: Document) -> Segment:
 def _operation(operation: Document) -> Segment:
     state = operation["state"]
     text = f" {operation['number']} {changes(operation['former'], operation['wanted'])}: {state}"
-    text += f" in {duration(operation['duration_ms'])}" if state != "running" else ""
+    text += f" in {duration_text(operation['duration_ms'] / 1000)}" if state != "running" else ""
     return text + (f"; {operation['reason']}" if operation["reason"] else ""), "red" if state == "aborted" else ""
 
 

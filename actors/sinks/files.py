@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
+from actors.secret_files import read_secret_file
 from cluster.config.sinks import AppriseSink, PostgresSink, Sink, WebhookSink, with_resolved_files
 from cluster.errors import ConfigError
 
 
 def read_setting(path: str) -> str:
     """Return a file's text without surrounding white space. Raises ConfigError if it is unreadable or empty."""
-    try:
-        text = Path(path).read_text(encoding="utf-8-sig").strip()
-    except OSError as error:
-        raise ConfigError(f"{path}: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{path} is not UTF-8 text") from error
+    text = read_secret_file(path).strip()
     if not text:
         raise ConfigError(f"{path} is empty")
     return text

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
@@ -12,6 +11,7 @@ from typing import Any
 import msgspec
 
 from cluster.client import Notification
+from cluster.timestamps import iso_text
 from cluster.wire.results import SCOPE_ATTRIBUTE
 
 TEXT_BYTES = 4000
@@ -50,8 +50,8 @@ def values_of(notification: Notification) -> Mapping[str, Any]:
 def iso_time(unix_s: float, precision: str = "seconds") -> str:
     """Format a time in ISO 8601. A device's clock can be beyond the calendar, which must not stop a sink."""
     try:
-        return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec=precision).replace("+00:00", "Z")
-    except (ValueError, OverflowError, OSError):
+        return iso_text(round(unix_s * 1e6), precision)
+    except (ValueError, OverflowError):
         return f"invalid time {unix_s:g}"
 
 

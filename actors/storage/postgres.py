@@ -13,17 +13,17 @@ import hashlib
 import secrets
 import threading
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
+from actors.secret_files import read_secret_file
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_connection import Statement as Statement
 from cluster.config import Config
-from cluster.errors import newer_format
+from cluster.errors import ConfigError, newer_format
 
 FORMAT = 2
 """The version of the schema. Raise it with any change to a table or to the encoding of its values."""
@@ -179,8 +179,8 @@ class Postgres:
         parameters: dict[str, Any] = {"tcp_user_timeout": self._send_timeout_ms} | self._parameters
         if self._password_file is not None:
             try:
-                parameters["password"] = Path(self._password_file).read_text(encoding="utf-8-sig").strip("\r\n")
-            except (OSError, UnicodeError) as error:
+                parameters["password"] = read_secret_file(self._password_file).strip("\r\n")
+            except ConfigError as error:
                 raise StoreUnavailable(f"store.password_file: {error}") from error
         return PrimaryConnection.open(parameters, _SESSION.format(schema=self.schema))
 

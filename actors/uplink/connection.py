@@ -8,9 +8,9 @@ import random
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import cast
 
+from actors.secret_files import read_secret_file
 from cluster.client.address import (
     TLS_SCHEME,
     Connector,
@@ -76,16 +76,8 @@ class Dialer:
             raise ConfigError(f"{url} has settings for TLS, so its address must begin with {TLS_SCHEME}")
         else:
             ways = plain_ways(hosts, secret="the password" if settings.password_file else "")
-        password = None if settings.password_file is None else partial(_read_password, Path(settings.password_file))
+        password = None if settings.password_file is None else partial(read_secret_file, settings.password_file)
         return cls(*ways, user=settings.user, password=password, name=url)
-
-
-def _read_password(path: Path) -> str:
-    try:
-        return path.expanduser().read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not text"
-        raise ConfigError(f"the password file {path} cannot be read: {reason}") from None
 
 
 class _Socket(asyncio.Protocol):

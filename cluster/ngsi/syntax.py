@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
 import msgspec
 
 from cluster.ngsi.errors import NgsiError
+from cluster.timestamps import iso_text
 
 T = TypeVar("T")
 
@@ -22,7 +23,6 @@ _IDENTIFIER: Final = re.compile(r"[!$%*-.0-9:@-~]{1,256}")
 _SERVICE: Final = re.compile(r"\w{0,50}", re.ASCII)
 _PATH: Final = re.compile(r"(/\w{1,50}){0,10}(/#)?", re.ASCII)
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d(T\d\d(:?\d\d(:?\d\d(\.\d+)?)?)?(Z|[+-]\d\d(:?\d\d)?)?)?", re.ASCII)
-_EPOCH: Final = datetime(1970, 1, 1)
 
 
 def identifier(value: object, what: str) -> str:
@@ -72,7 +72,7 @@ def normal_date(text: object) -> str | None:
 
 def date_at(unix_us: int) -> str:
     """Return a Unix time in the format of `normal_date`."""
-    return (_EPOCH + timedelta(microseconds=unix_us)).isoformat(timespec="milliseconds") + "Z"
+    return iso_text(unix_us, "milliseconds")
 
 
 def service_name(header: str) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from cluster.quantities import duration_text, size_text
+
 TAKEN, SENT, UNWANTED, REFUSED, NOT_RETAINED = "taken", "sent", "unwanted", "refused", "not_retained"
 WITHHELD, DROPPED = "withheld:", "dropped:"
 """The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
@@ -62,26 +64,26 @@ def status_lines(status: UplinkStatus) -> list[str]:
     interest = {None: "nothing", "true": "everything"}.get(status.interest, status.interest)
     if status.interest_note:
         interest = f"{interest} ({status.interest_note})"
-    outbox = f"{status.waiting:,} readings, {_size(status.waiting_bytes)} of {_size(status.limit_bytes)}"
+    outbox = f"{status.waiting:,} readings, {size_text(status.waiting_bytes)} of {size_text(status.limit_bytes)}"
     if status.waiting:
-        outbox += f", the oldest for {_span(status.oldest_s)}"
+        outbox += f", the oldest for {duration_text(status.oldest_s)}"
     if status.full_in_s:
-        outbox += f", full in {_span(status.full_in_s)} at this rate"
+        outbox += f", full in {duration_text(status.full_in_s)} at this rate"
     totals = (
         f"taken {status.taken:,}   sent {status.sent:,}   unwanted {status.unwanted:,}   "
         f"withheld {_by_kind(status.withheld)}   dropped {_by_kind(status.dropped)}   refused {status.refused:,}"
     )
     rows = [
-        ("uplink", "connected" if status.connected else f"cut for {_span(status.cut_s)} ({status.trouble})"),
+        ("uplink", "connected" if status.connected else f"cut for {duration_text(status.cut_s)} ({status.trouble})"),
         ("interest", f"{interest}" if status.interest_is_current else f"not known now; last heard: {interest}"),
         ("outbox", f"{outbox}; {status.numbered:,} unacknowledged"),
         ("totals", totals),
     ]
     if ahead_s := status.clock_ahead_s:
         side = "ahead" if ahead_s > 0 else "behind"
-        rows.append(("clock", f"{_span(abs(ahead_s))} {side}; the times of readings are corrected"))
+        rows.append(("clock", f"{duration_text(abs(ahead_s))} {side}; the times of readings are corrected"))
     if status.last_loss_s is not None:
-        rows.append(("last loss", f"{_span(status.last_loss_s)} ago: {status.last_loss}"))
+        rows.append(("last loss", f"{duration_text(status.last_loss_s)} ago: {status.last_loss}"))
     rows += [("problem", problem) for problem in status.problems]
     return [f"{label:<10} {text}" for label, text in rows]
 
@@ -89,20 +91,3 @@ def status_lines(status: UplinkStatus) -> list[str]:
 def _by_kind(counts: dict[str, int]) -> str:
     parts = ", ".join(f"{kind} {count:,}" for kind, count in sorted(counts.items()))
     return f"{sum(counts.values()):,} ({parts})" if counts else "0"
-
-
-def _size(size: float) -> str:
-    for unit in ("B", "kB", "MB", "GB"):
-        if size < 999.5:
-            return f"{size:.3g} {unit}"
-        size /= 1000
-    return f"{size:.3g} TB"
-
-
-def _span(seconds: float) -> str:
-    minutes, hours = int(seconds // 60), int(seconds // 3600)
-    if hours >= 48:
-        return f"{hours // 24:,} days"
-    if hours:
-        return f"{hours} h {minutes % 60} min"
-    return f"{minutes} min" if minutes else f"{seconds:.0f} s"

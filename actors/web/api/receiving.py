@@ -36,7 +36,8 @@ from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import WebSettings
 from cluster.errors import KittiwakeError, RefusedError
-from cluster.past import NOW, Past, moment_at, past_of, split_past, with_past
+from cluster.past import NOW, Past, past_of, split_past, with_past
+from cluster.timestamps import iso_text
 
 HEARTBEAT_S = 15.0
 """Interval of the writes that keep proxies from closing an idle stream, and of the checks of its login."""
@@ -225,8 +226,8 @@ def _id_line(last_id: str) -> bytes:
 
 def _resume_time(last_id: str) -> str | None:
     try:
-        return moment_at(round((float(last_id) - OVERLAP_S) * 1e6)) if last_id else None
-    except (ValueError, OverflowError, OSError):
+        return iso_text(round((float(last_id) - OVERLAP_S) * 1e6)) if last_id else None
+    except (ValueError, OverflowError):
         raise HttpError(400, "parameter", "Last-Event-ID is not the id of an event") from None
 
 

@@ -6,12 +6,13 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from actors.commands.operations import changes, duration, grid_change, grid_words, phases
+from actors.commands.operations import changes, grid_change, grid_words, phases
 from actors.commands.options import plural
 from actors.commands.top_view import OVERLOADED
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
 from cluster.admin import Document
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
+from cluster.quantities import duration_text
 
 LOSSES: Final = {
     "dropped_oldest": "Notifications dropped from a full queue (drop_oldest)",
@@ -143,7 +144,7 @@ def _slice_findings(status: Document) -> Iterator[Document]:
     recovery = status["recovery"]
     if recovery is not None:
         replaced = ", ".join(recovery["replaced"]).replace("_", " ") or "the coordinator"
-        phase = f"phase {recovery['phase']}, {duration(recovery['for_ms'])} so far"
+        phase = f"phase {recovery['phase']}, {duration_text(recovery['for_ms'] / 1000)} so far"
         yield {"level": "bad", "text": f"Deliveries wait while {replaced} is replaced ({phase})."}
         for name, trouble in recovery["troubles"].items():
             yield {"level": "bad", "text": f"{name.replace('_', ' ').capitalize()}: {trouble}"}

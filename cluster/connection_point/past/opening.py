@@ -10,7 +10,8 @@ from cluster.connection_point.records import Session
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
 from cluster.messages import PastRead, StoredSince
-from cluster.past import NOW, Past, moment_at, time_us
+from cluster.past import NOW, Past, time_us
+from cluster.timestamps import iso_text
 from cluster.wire.frames import INITIAL_NONE, SHARED_POLICY, Subscribe
 
 AHEAD_US = 60_000_000
@@ -46,7 +47,7 @@ def checked_cursor(session: Session, past: Past, resume: bytes, now_us: int, clu
     if not resume:
         cursor = first_cursor(past, now_us, cluster)
         if time_us(past.since, now_us) > now_us + AHEAD_US:
-            raise FilterError(f"'{past.word} {past.since}' is in the future; the broker's time is {moment_at(now_us)}")
+            raise FilterError(f"'{past.word} {past.since}' is in the future; the broker's time is {iso_text(now_us)}")
         if cursor.before_us < cursor.since_us:
             raise FilterError(f"'before {past.before}' is earlier than '{past.word} {past.since}'")
         if past.since != NOW or session.durable is None:  # a durable queue would hold the same publications
@@ -86,4 +87,4 @@ def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, no
 
 def incomplete(end_us: int, cause: str) -> str:
     """Describe a gap that ends at `end_us`, with a time that can be used for `since`."""
-    return f"the stored past is complete only since {moment_at(end_us - end_us % 1000 + 1000)}: {cause}"
+    return f"the stored past is complete only since {iso_text(end_us - end_us % 1000 + 1000)}: {cause}"

@@ -27,11 +27,12 @@ from actors.cli import ALSO_CALLED, GROUPS, main
 from actors.commands import publish, subscribe
 from actors.commands.completion import SHELLS
 from actors.commands.failures import EXTRA_OF, Interrupted, friendly, show_filter_error
-from actors.commands.operations import changes, describe_history, duration, size
+from actors.commands.operations import changes, describe_history
 from actors.commands.replay import paced
 from actors.commands.running import run
 from actors.commands.status import describe, lost_members
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
+from cluster.quantities import duration_text, size_text
 from cluster.readings.times import Times
 from tests.unit.cli_broker import FakeBroker
 
@@ -860,15 +861,16 @@ def test_without_a_cluster_there_is_nothing_to_scale(command: list[str], tmp_pat
 
 
 def test_sizes_and_durations_for_people() -> None:
-    assert [size(count) for count in (0, 999, 1000, 8 << 20, 123_456_789, 5 * 10**12)] == [
+    assert [size_text(count) for count in (0, 999, 1000, 8 << 20, 123_456_789, 5 * 10**12)] == [
         "0 B",
         "999 B",
         "1 kB",
         "8.39 MB",
         "123 MB",
-        "5,000 GB",
+        "5 TB",
     ]
-    assert [duration(spent) for spent in (0, 999, 1000, 61_249)] == ["0 ms", "999 ms", "1.0 s", "61.2 s"]
+    durations = {0: "0 ms", 0.999: "999 ms", 0.9999: "1 s", 61.249: "61.2 s", 9000: "2.5 h", 1e8: "1,157 days"}
+    assert {seconds: duration_text(seconds) for seconds in durations} == durations
     assert changes({"matcher": [0]}, {"matcher": [0]}) == "no change"
     assert describe_history([]) == "the view has not changed yet"
 

@@ -376,7 +376,7 @@ def test_the_clock_is_behind_and_stands_still_during_a_recovery() -> None:
     edge.feed(Received(COORDINATOR_PEER, Recover(2, list(view.members), view.owners, [(MATCHER, 0)])))
     edge.pass_ms(15_000)
     assert rules_line({"members": [{"counters": edge.machine.gauges()}, {}]}) == [
-        "1 rule with 1 key in 0.0 MB: 1 processed, 0 emitted, 0 late, 0 restarted; clock 17.0 s behind"
+        "1 rule with 1 key in 0.0 MB: 1 processed, 0 emitted, 0 late, 0 restarted; clock 17 s behind"
     ]
     edge.feed(Received(COORDINATOR_PEER, Resume(2)))
     edge.pass_ms(1900)

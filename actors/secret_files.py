@@ -1,0 +1,17 @@
+"""Reads the files in which users keep passwords and other secrets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cluster.errors import ConfigError
+
+
+def read_secret_file(path: str | Path) -> str:
+    """Return a file's text, without a byte order mark. Raises ConfigError, whose message omits the content."""
+    try:
+        return Path(path).expanduser().read_text(encoding="utf-8-sig")
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise ConfigError(f"{path} is not UTF-8 text") from None
