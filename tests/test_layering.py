@@ -136,16 +136,13 @@ def imports(name: str, *, at_import: bool = False) -> tuple[str, ...]:
     With `at_import`, skip imports inside functions and under TYPE_CHECKING.
     """
     tree = ast.parse(MODULES[name].read_text(encoding="utf-8"))
-    skipped: set[ast.AST] = set()
-    for node in ast.walk(tree):
-        typing_only = isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test)
-        inside = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        if at_import and (typing_only or inside):
-            skipped.update(ast.walk(node))
     found: list[str] = []
-    for node in ast.walk(tree):
-        if node in skipped:
+    nodes: list[ast.AST] = [tree]
+    for node in nodes:
+        typing_only = isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test)
+        if at_import and (typing_only or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)):
             continue
+        nodes += (child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr))
         if isinstance(node, ast.Import):
             found += [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 HOUR = 3600.0
 DAY = 24 * HOUR
@@ -56,6 +56,16 @@ class Scenario:
     cost_max: float | None = None
     step_s: float | None = None
     interval_s: float = 2.0
+
+    def between(self, first_s: float, last_s: float) -> Scenario:
+        """Return a part of a scenario in which only the rate and the silent layers change. Its times start at 0."""
+        return replace(
+            self,
+            hours=(last_s - first_s) / HOUR,
+            rate=lambda source, at_s: self.rate(source, first_s + at_s),
+            silent=lambda at_s: self.silent(first_s + at_s),
+            step_s=self.step_s and self.step_s - first_s,
+        )
 
 
 def _own(source: random.Random, low: float, high: float) -> float:

@@ -29,6 +29,12 @@ def policy() -> ScalingPolicy:
     return load_policy(CONFIGS / "autoscaler.yaml")
 
 
+@pytest.fixture(params=[1320, slow(0)])
+def first_s(request) -> float:
+    """When a scenario with a step at 1,800 s begins. By default, most of the steady time before the step is skipped."""
+    return request.param
+
+
 @pytest.mark.parametrize("hours", [3, slow(24)])
 def test_steady_load_changes_nothing(policy: ScalingPolicy, hours: int) -> None:
     outcome = play(1, dataclasses.replace(SCENARIOS["steady"], hours=hours), policy, COARSE_S)
@@ -82,16 +88,18 @@ def test_a_days_pattern_costs_little_more_than_the_optimum(policy: ScalingPolicy
 
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize("name", ["step", "aborts"])
-def test_a_load_step_is_answered_within_three_transitions(policy: ScalingPolicy, name: str, seed: int) -> None:
-    outcome = play(seed, dataclasses.replace(SCENARIOS[name], hours=0.6), policy)
+def test_a_load_step_is_answered_within_three_transitions(
+    policy: ScalingPolicy, name: str, seed: int, first_s: float
+) -> None:
+    outcome = play(seed, SCENARIOS[name].between(first_s, 2160), policy)
     assert outcome.trouble == []
     assert outcome.reached_after is not None
     assert outcome.reached_after <= 3
     assert outcome.card.missed <= 5
 
 
-def test_publications_are_answered_with_copies(policy: ScalingPolicy) -> None:
-    outcome = play(0, dataclasses.replace(SCENARIOS["step"], hours=0.55), policy, 6.0)
+def test_publications_are_answered_with_copies(policy: ScalingPolicy, first_s: float) -> None:
+    outcome = play(0, SCENARIOS["step"].between(first_s, 1980), policy, 6.0)
     _, last = outcome.grids[-1]
     assert last.partitions == 1
     assert last.copies >= 4
@@ -106,13 +114,14 @@ def test_subscription_changes_are_answered_with_partitions_which_go_again(policy
     assert outcome.grids[-1][1].size == 1
 
 
-def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy) -> None:
+@pytest.mark.parametrize(("begin_s", "end_s"), [(3000, 6300), slow(0, 10_800)])
+def test_nothing_shrinks_on_missing_signals(policy: ScalingPolicy, begin_s: float, end_s: float) -> None:
     """The load drops to 10% while matchers send no reports. Other layers shrink at once, matchers only later."""
-    scenario = dataclasses.replace(SCENARIOS["missing"], silence=0.01)
+    scenario = dataclasses.replace(SCENARIOS["missing"], silence=0.01).between(begin_s, end_s)
     outcome = play(0, scenario, policy, 6.0)
     assert outcome.trouble == []
     silent = [(at, sizes["matcher"]) for at, sizes in outcome.sizes if scenario.silent(at)]
-    before = [sizes["matcher"] for at, sizes in outcome.sizes if not scenario.silent(at) and at < 3600]
+    before = [sizes["matcher"] for at, sizes in outcome.sizes if not scenario.silent(at) and at < 3600 - begin_s]
     assert all(count >= before[-1] for _, count in silent)
     assert outcome.sizes[-1][1]["matcher"] < before[-1], "heard of again, they shrink"
 
@@ -125,28 +134,28 @@ def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
     assert max(sum(sizes.values()) for _, sizes in outcome.sizes) == 4
 
 
-def test_a_steep_rise_is_answered_at_once_by_what_it_needs() -> None:
+def test_a_steep_rise_is_answered_at_once_by_what_it_needs(first_s: float) -> None:
     """The first transition already brings the matchers close to their final count."""
     policy = load_policy(CONFIGS / "latency-first.yaml")
-    outcome = play(1, dataclasses.replace(SCENARIOS["step"], hours=0.55), policy, 2.0)
+    outcome = play(1, SCENARIOS["step"].between(first_s, 1980), policy, 2.0)
     assert outcome.reached_after == 1
-    rises = [sizes for at, sizes in outcome.sizes if at > 1800]
+    rises = [sizes for at, sizes in outcome.sizes if at > 1800 - first_s]
     assert rises[0]["matcher"] >= 0.7 * rises[-1]["matcher"]
 
 
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first"])
-def test_slices_that_share_full_cores_are_not_made_more(name: str) -> None:
+def test_slices_that_share_full_cores_are_not_made_more(name: str, first_s: float) -> None:
     """The load rises tenfold on two cores. An autoscaler that ignored CPU limits would grow to 40 slices."""
     policy = load_policy(CONFIGS / f"{name}.yaml")
-    outcome = play(0, dataclasses.replace(SCENARIOS["cores"], hours=0.8), policy, 4.0)
+    outcome = play(0, SCENARIOS["cores"].between(first_s, 2880), policy, 4.0)
     assert outcome.trouble == []
     assert max(sum(sizes.values()) for _, sizes in outcome.sizes) <= 7
 
 
 @pytest.mark.parametrize("seed", [1, slow(2)])
-def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, seed: int) -> None:
+def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, seed: int, first_s: float) -> None:
     """Counting only the slices' CPU time, the eight cores seem to fit five more slices after the step at 1,800 s."""
-    outcome = play(seed, dataclasses.replace(SCENARIOS["clients"], hours=0.55), policy, 4.0)
+    outcome = play(seed, SCENARIOS["clients"].between(first_s, 1980), policy, 4.0)
     assert outcome.trouble == []
     totals = [(at, sum(sizes.values())) for at, sizes in outcome.sizes]
     most = max([4, *(total for at, total in totals if at > 300)])
@@ -155,8 +164,10 @@ def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, se
 
 
 @pytest.mark.parametrize("seed", seeds(1, 2))
-def test_where_cores_are_free_clients_are_no_reason_not_to_grow(policy: ScalingPolicy, seed: int) -> None:
-    plain = dataclasses.replace(SCENARIOS["step"], hours=0.55)
+def test_where_cores_are_free_clients_are_no_reason_not_to_grow(
+    policy: ScalingPolicy, seed: int, first_s: float
+) -> None:
+    plain = SCENARIOS["step"].between(first_s, 1980)
     roomy = dataclasses.replace(plain, cores=64.0, clients=1.6e-3)
     outcome = play(seed, roomy, policy, 4.0)
     assert outcome.sizes == play(seed, plain, policy, 4.0).sizes

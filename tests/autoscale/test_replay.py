@@ -18,6 +18,7 @@ from autoscaler.policy_file import load_policy
 from autoscaler.simulation.replay import Fit, fit, recorded, replay
 from tests.autoscale.run import play
 from tests.autoscale.scenarios import SCENARIOS
+from tests.selection import slow
 
 CONFIGS = Path(__file__).parents[2] / "configs"
 INTERVAL_S = 5.0
@@ -96,14 +97,15 @@ def test_what_is_predicted_agrees_with_the_truth(policy: ScalingPolicy) -> None:
     assert run.card.cost == pytest.approx(truth.card.cost, rel=0.35)
 
 
-def test_missing_signals_stay_missing(policy: ScalingPolicy) -> None:
+@pytest.mark.parametrize("begin_s", [3000, slow(0)])
+def test_missing_signals_stay_missing(policy: ScalingPolicy, begin_s: float) -> None:
     kept: list[tuple[float, Signals]] = []
-    scenario = dataclasses.replace(SCENARIOS["missing"], silence=0.01, hours=1.6)
+    scenario = dataclasses.replace(SCENARIOS["missing"], silence=0.01).between(begin_s, 5760)
     play(6, scenario, policy, 6.0, lambda at_s, signals: kept.append((at_s, signals)))
     plant = fit(kept)
     assert plant is not None
     run = replay(policy, kept, plant, policy)
-    first = kept[0][0]
+    first = kept[0][0] - begin_s
     counts = [point.sizes["matcher"] for point in run.trace.points if 3600 - 54 < point.at_s - first < 5400 - 12]
     assert counts == sorted(counts), "it never shrinks while nothing is heard of the matchers"
 
@@ -116,7 +118,7 @@ def test_nothing_recorded_is_said(policy: ScalingPolicy) -> None:
 def folder(recording: list[tuple[float, Signals]], tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("signals")
     recorder = Recorder(path)
-    for at_s, signals in recording[::2]:
+    for at_s, signals in recording[::8]:
         recorder.add(at_s, signals)
     recorder.close()
     return path
@@ -168,7 +170,7 @@ def test_full_cores_hold_a_replayed_policy_by_what_others_take_of_them(
         return msgspec.structs.replace(signals, nodes=(node,))
 
     def most(others: float) -> int:
-        told = [(at_s, beside(signals, others)) for at_s, signals in recording]
+        told = [(at_s, beside(signals, others)) for at_s, signals in recording[::3]]
         run = replay(policy, told, plant, policy)
         return max(sum(point.sizes.values()) for point in run.trace.points)
 

@@ -22,6 +22,7 @@ from tests.live.lasting import Lasting, lasting
 from tests.live.mixed_traffic import mixed_traffic
 from tests.live.processes import PATIENCE_S, lives, wait_for
 from tests.live.traffic import traffic
+from tests.selection import slow
 
 pytestmark = [
     pytest.mark.live,
@@ -117,10 +118,11 @@ def test_any_role_may_die(live: Lasting) -> None:
     live.run(story())
 
 
-def test_a_stopped_process_is_replaced_and_changes_nothing_any_more(live: Lasting) -> None:
+@pytest.mark.parametrize("count", [1, slow(len(STOPPED))])
+def test_a_stopped_process_is_replaced_and_changes_nothing_any_more(live: Lasting, count: int) -> None:
     async def story() -> None:
         async with traffic(live.broker):
-            for layer, slot in STOPPED:
+            for layer, slot in STOPPED[:count]:
                 await strike(live.broker, layer, slot, signal.SIGSTOP)
 
     live.run(story())

@@ -552,9 +552,9 @@ def test_the_histories_have_what_they_are_about() -> None:
     assert aged > 2
 
 
-def caught() -> bool:
-    """Return whether any seed fails."""
-    for seed in range(SEEDS):
+def caught(first: int = 0) -> bool:
+    """Return whether any seed fails. To save time, the search starts at `first`, which failed when last measured."""
+    for seed in (*range(first, SEEDS), *range(first)):
         try:
             World(seed).run()
         except AssertionError:
@@ -579,7 +579,7 @@ def test_promising_what_is_not_on_disk_is_noticed() -> None:
         """Inject a bug: do not hold tokens until the data is stored."""
 
     with patch.object(RunTokens, "hold_until_stored", at_once):
-        assert caught()
+        assert caught(19)
 
 
 def test_sequences_that_are_not_restored_are_noticed() -> None:
@@ -605,7 +605,7 @@ def test_what_both_homes_have_taken_is_noticed() -> None:
 
 def test_marks_that_end_too_early_are_noticed() -> None:
     with patch.object(connection_point, "HOUSEKEEPING_MS", 50), patch.object(SessionMarks, "over", lambda *_: True):
-        assert caught()
+        assert caught(21)
 
 
 def test_a_missing_flag_is_noticed() -> None:

@@ -18,6 +18,7 @@ from cluster.language.normal import Interval, Kinds, NormalForm, OneOf, StringIn
 from cluster.language.printer import text_of
 from cluster.language.text import tree_of_text
 from cluster.language.tree import Tree
+from tests.selection import seeds
 
 NUMBERS: list[int | float] = [
     *(-(2**63), -(2**53) - 1, -1, 0, 1, 2, 5, 2**53 - 1, 2**53, 2**53 + 1, 2**63 - 1, 2**63, 2**64 - 1),
@@ -165,7 +166,7 @@ def test_the_normal_form_equals_the_oracle(seed: int) -> None:
     assert matched > 1000
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(1, 2))
 def test_what_is_refused_as_never_true_never_is(seed: int) -> None:
     rng = random.Random(seed)
     refused = 0

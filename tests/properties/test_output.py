@@ -204,7 +204,7 @@ def test_the_trace_does_everything() -> None:
 
 
 @pytest.mark.usefixtures("quick_segments")
-@pytest.mark.parametrize("step", [7, slow(1)])
+@pytest.mark.parametrize("step", [17, slow(1)])
 def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: int) -> None:
     """Rows of completed appends appear exactly once. The interrupted append may be partial or missing."""
     for disk, story in deaths(1, step):
@@ -217,7 +217,7 @@ def test_a_process_that_dies_at_any_operation_loses_and_doubles_nothing(step: in
 
 
 @pytest.mark.usefixtures("quick_segments")
-@pytest.mark.parametrize("step", [7, slow(1)])
+@pytest.mark.parametrize("step", [17, slow(1)])
 def test_a_machine_that_dies_at_any_operation_keeps_what_was_stored(step: int) -> None:
     for disk, story in deaths(1, step):
         disk.power_cut(random.Random(disk.operations))
@@ -328,7 +328,7 @@ def served(disk: Disk) -> list[tuple[str, int]]:
 
 
 @pytest.mark.parametrize("kind", ["date=", "manifest-"])
-@pytest.mark.parametrize("flips", [100, slow(500)])
+@pytest.mark.parametrize("flips", [25, slow(500)])
 def test_each_flipped_bit_is_detected_and_never_served(kind: str, flips: int) -> None:
     disk, written = sealed(7)
     rng = random.Random(8)
@@ -344,11 +344,12 @@ def test_each_flipped_bit_is_detected_and_never_served(kind: str, flips: int) ->
         assert not set(served(twin)) - set(written)
 
 
-def test_each_truncation_and_each_missing_file_is_detected() -> None:
+@pytest.mark.parametrize("cuts", [40, slow(200)])
+def test_each_truncation_and_each_missing_file_is_detected(cuts: int) -> None:
     disk, written = sealed(9)
     rng = random.Random(10)
     paths = [path for path in disk.files if "date=" in path or "manifest-" in path]
-    for _ in range(200):
+    for _ in range(cuts):
         twin = disk.copy()
         node = twin.files[rng.choice(paths)]
         del node.data[rng.randrange(len(node.data)) :]

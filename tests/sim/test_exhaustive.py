@@ -31,14 +31,14 @@ first_search_for = cache(search_for)
 
 
 @pytest.mark.parametrize("scope", SCOPES)
-@pytest.mark.parametrize("executions", [30, slow(100)])
+@pytest.mark.parametrize("executions", [10, slow(100)])
 def test_nothing_is_wrong(scope: str, executions: int) -> None:
     outcome = explore(scope, executions)
     assert outcome.failure is None, "\n".join([*(outcome.schedule or ()), str(outcome.failure)])
     assert outcome.executions >= executions or outcome.complete
 
 
-@pytest.mark.parametrize("mutant", [name if limit <= 5_000 else slow(name) for name, (_, limit) in CATCHES.items()])
+@pytest.mark.parametrize("mutant", [name if limit <= 1_000 else slow(name) for name, (_, limit) in CATCHES.items()])
 def test_a_mistake_is_found(mutant: str) -> None:
     outcome = first_search_for(mutant)
     assert outcome.failure is not None, f"{mutant} passes {outcome.executions} executions"

@@ -75,6 +75,7 @@ KNOWN = {
     "outdated-not-counted": 3,
     "owed-stays-behind": 1,
     "pending-not-handed-over": 1,
+    "permission-kept": 8,
     "publications-lost": 3,
     "publisher-not-kept-to-a-copy": 6,
     "reading-before-what-is-due": 7,
@@ -114,7 +115,8 @@ COSTLY = {
     *("copy-ends-at-the-first-mark", "count-instead-of-set"),
     *("ended-stays-on-disk", "guard-ends-too-early", "let-go-at-once", "let-go-by-the-first", "marks-of-own-slot"),
     *("no-channel-recording", "nothing-handed-over", "renew-missing", "result-settled-early", "sent-again-in-reverse"),
-    "stored-matches-alone",
+    *("stored-matches-alone", "second-death-forgets-the-first", "acknowledgements-lost", "holes-in-exit-sequences"),
+    *("pending-not-handed-over", "owner-changes", "copies-overtake"),
 }
 """Mutants that take seconds to catch, even with few seeds."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import lru_cache
 
 import pytest
 
@@ -54,7 +55,7 @@ WITH_COPIES = ("member_crash", "keys_crash", "users_moves", "folds", "context_cr
 
 
 CASES = [
-    *((name, 1, LONG_SEEDS) if name.startswith("folds_") else (name, 2, OTHER_SEEDS) for name in OTHERS),
+    *((name, 1, LONG_SEEDS if name.startswith("folds_") else OTHER_SEEDS) for name in OTHERS),
     *((name, 2, OTHER_SEEDS) for name in ("failover", "matchers+copies")),
     *((name, 1, LONG_SEEDS) for name in ("failover_midway", *(f"{name}+copies" for name in WITH_COPIES))),
     *((name, 1, 2) for name in ("conditions", "conditions_moves", "conditions_crash")),
@@ -62,9 +63,13 @@ CASES = [
 """Each scenario, its number of default seeds, and its number of seeds including the slow ones."""
 
 
+mixed_run = lru_cache(20)(play)
+"""The outcome of a seed of the mixed scenario, which several tests examine."""
+
+
 @pytest.mark.parametrize("seed", seeds(20, SEEDS))
 def test_no_promise_is_broken(seed: int) -> None:
-    outcome = play(seed)
+    outcome = mixed_run(seed)
     assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"
 
 
@@ -87,7 +92,7 @@ def test_a_crashed_coordinator_writes_nothing_more_in_the_same_step() -> None:
 
 def test_a_run_is_worth_something() -> None:
     """Publications flow, most runs see notifications, and different seeds are different runs."""
-    outcomes = [play(seed) for seed in range(20)]
+    outcomes = [mixed_run(seed) for seed in range(20)]
     assert len({outcome.digest for outcome in outcomes}) == len(outcomes)
     assert sum(outcome.publications for outcome in outcomes) > 1_000
     assert sum(outcome.notifications for outcome in outcomes) > 500
@@ -98,7 +103,7 @@ def test_a_run_is_worth_something() -> None:
 def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
     count = 3
     command = [sys.executable, "-m", "tests.sim", "--seeds", str(count), "--hashes"]
-    expected = [f"{seed} {play(seed).digest}" for seed in range(count)]
+    expected = [f"{seed} {mixed_run(seed).digest}" for seed in range(count)]
     for hash_seed in ("1", "4242"):
         done = subprocess.run(
             command, env=os.environ | {"PYTHONHASHSEED": hash_seed}, capture_output=True, text=True, check=True

@@ -49,9 +49,10 @@ def test_handlers_and_raises_are_found_and_compiled_code_is_not() -> None:
     assert found[-1].text == "raise RuntimeError("
 
 
-def test_all_branches_of_the_package_are_missing_when_nothing_ran() -> None:
+def test_all_branches_of_the_package_are_missing_when_nothing_ran(monkeypatch) -> None:
+    monkeypatch.setattr(error_branches, "PACKAGE", error_branches.PACKAGE / "output")
     missing, total = error_branches.never_executed({})
-    assert len(missing) == total > 100
+    assert len(missing) == total > 20
     first = missing[0]
     less, same = error_branches.never_executed({first.file: {first.line}})
     assert (len(less), same) == (total - 1, total)

@@ -64,9 +64,13 @@ async def accessibility_findings(page):
     """Return what axe-core finds against WCAG 2.2 A and AA and its own best practices, in light and dark colours."""
     tags = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"]
     found = []
-    for scheme in ("dark", "light"):
+    if not await page.evaluate("'axe' in window"):
+        await page.evaluate(Axe().axe_script)
+    # Only colours differ between the schemes, so one of them needs only the rules about colours.
+    for scheme, rules in (("dark", ["color-contrast", "link-in-text-block"]), ("light", tags)):
         await page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
-        results = await Axe().run(page, options={"runOnly": tags, "resultTypes": ["violations"]})
-        for violation in results.response["violations"]:
+        options = {"runOnly": rules, "resultTypes": ["violations"]}
+        # Axe.run would load the library each time, and transfer the results of the passed rules too.
+        for violation in await page.evaluate("async (options) => (await axe.run(options)).violations", options):
             found += [(scheme, violation["id"], node["html"], node["failureSummary"]) for node in violation["nodes"]]
     return found

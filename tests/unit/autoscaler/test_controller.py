@@ -17,6 +17,7 @@ from autoscaler.inputs.signals import Signals
 from autoscaler.policy import ScalingPolicy
 from autoscaler.stages.effectiveness import Block
 from tests import manual
+from tests.selection import slow
 from tests.unit.autoscaling import Knowing, decider, histogram, layer, policy, seen
 
 BUSY = seen({"matcher": 2}, busy={"matcher": 0.9})
@@ -135,7 +136,7 @@ def test_a_block_of_a_process_whose_clock_was_ahead_lasts_no_longer_than_a_new_o
     assert asked[0] == 100
 
 
-@pytest.mark.parametrize("ahead_s", [AHEAD_S, -AHEAD_S, 1800.0, -1800.0])
+@pytest.mark.parametrize("ahead_s", [AHEAD_S, slow(-AHEAD_S), slow(1800.0), -1800.0])
 def test_a_clock_that_is_set_and_set_back_changes_nothing(ahead_s: float) -> None:
     """The policy uses every autoscaler timer: windows, delays, rate limits, a season and failure backoff."""
     behavior = {

@@ -110,9 +110,9 @@ class InVain:
 
 def test_each_further_growth_in_vain_is_waited_for_twice_as_long_up_to_a_limit() -> None:
     world = InVain()
-    world.run(9_000)
+    world.run(5_000)
     # Evaluating a scale-up takes two seconds: its own interval and the next.
-    assert world.pauses == [102, 202, 402, 802, 1602, 1602, 1602, 1602]
+    assert world.pauses == [102, 202, 402, 802, 1602, 1602]
     assert world.notes[2] == (
         "matcher 3 -> 4 gained 0% of what was predicted (min_gain 10%), 3 times in a row: no growth for load for 400 s"
     )

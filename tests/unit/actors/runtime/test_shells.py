@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 import secrets
+import socket
 import ssl
 import tempfile
 import time
@@ -316,7 +317,11 @@ async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp
             await asyncio.sleep(0.001)  # the coordinator starts serving before the connection point is notified
         reader, writer = await asyncio.open_connection(host, int(port), limit=4096, **way)
         writer.write(encode_frame(Hello(VERSION, "deaf", 1, 10)))
-        requests = 60_000
+        assert await reader.read(4096)  # the Welcome frame
+        (deaf,) = shell.clients.sockets.values()
+        # With the kernel's buffers at their default size, it takes several times as many requests to fill them.
+        deaf._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 14)
+        requests = 20_000
         asked = asyncio.create_task(
             _ask(writer, requests, lambda number: encode_frame(Subscribe(number, 0, "(" + "x" * 40, "block")))
         )
@@ -329,16 +334,18 @@ async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp
             for number in range(100):
                 await other.publish({"n": number})
                 assert (await anext(subscription)).attributes == {"n": number}
-        (deaf,) = (one for one in shell.clients.sockets.values() if one._transport is not None)
         assert deaf._transport.get_write_buffer_size() < 1 << 20  # type: ignore[union-attr]
         frames = FrameReader(1 << 20)
         answers: list[int] = []
+        size = 0
         while len(answers) < requests:
             for body in frames.feed(await reader.read(1 << 16)):
+                size += len(body)
                 frame = decode_server_frame(body)
                 if isinstance(frame, Refused):
                     answers.append(frame.request)
         assert answers == list(range(requests))
+        assert size > 1.25 * (1 << 20), "too few answers to exceed the limit"
         await asked
         writer.close()
 
