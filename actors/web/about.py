@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import zoneinfo
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -31,8 +31,7 @@ class About:
         self._units = {limit.quantity: limit.unit for limit in listed.limits}
         usable = [limit for limit in listed.limits if limit.averaging in HOURS and limit.consecutive == 1]
         families = Limits(limits=tuple(usable)).families()
-        self.families = {one[-1].name: one for one in sorted(families, key=lambda one: HOURS[one[0].averaging])}
-        """The limits that a visitor can select (see `Limits.families`), each by the name of its last member."""
+        self._families = sorted(families, key=lambda one: HOURS[one[0].averaging])
         limited = [limit.quantity for limit in usable] or list(self._units)
         usual = [name for name in USUAL_ORDER if name in limited]
         self.quantities = list(dict.fromkeys(settings.quantities or [*usual, *limited]))
@@ -41,11 +40,24 @@ class About:
         """For each averaging period in hours, the minimum number of hours that must have data."""
         shipped = settings.outline is None or settings.outline in SHIPPED_OUTLINES
         self.outline = None if shipped else _read_outline(Path(str(settings.outline)))
+        self._outline_urls = self._outlines()
         self._check_names()
 
-    def document(self) -> bytes:
-        """Return the JSON body of `GET /about`."""
-        settings = self._settings
+    def families(self, groups: Container[str] | None) -> list[list[Limit]]:
+        """Return the limits that a visitor can select; see `Limits.families`.
+
+        Args:
+            groups: The names of the limits with `where` that the visitor may know, or None for all.
+        """
+        known = (
+            [one for one in family if groups is None or not one.where or one.name in groups]
+            for family in self._families
+        )
+        return [family for family in known if family]
+
+    def document(self, groups: Container[str] | None) -> bytes:
+        """Return the JSON body of `GET /about`, with the limits that `families` returns."""
+        settings, families = self._settings, self.families(groups)
         return msgspec.json.encode(
             {
                 "title": settings.title,
@@ -53,12 +65,12 @@ class About:
                 "timezone": settings.readings.timezone,
                 "tiles": settings.tiles,
                 "credit": settings.credit,
-                "outlines": self._outlines(),
+                "outlines": self._outline_urls,
                 "quantities": [
                     {
                         "name": name,
                         "unit": self._units.get(name, ""),
-                        "limits": [_described(one) for one in self.families.values() if one[0].quantity == name],
+                        "limits": [_described(one) for one in families if one[0].quantity == name],
                     }
                     for name in self.quantities
                 ],

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import sqlite3
+from collections.abc import Awaitable, Callable
 
 import msgspec
 from aiohttp import web
@@ -19,6 +20,7 @@ from actors.web.history import History
 from actors.web.portal.query import Area, MapQuery
 from actors.web.portal.series import Bounds, Crossing, StationSeries
 from actors.web.portal.viewers import Portal
+from cluster.readings.limits import Limit
 
 ALARMS_MAX = 100
 REQUESTS_MAX = 8
@@ -42,9 +44,12 @@ class _AlarmQuery(msgspec.Struct):
 class Alarms:
     """Handles `GET /alarms`: lists when the live map's stations crossed a limit."""
 
-    def __init__(self, portal: Portal, history: History, about: About) -> None:
+    def __init__(
+        self, portal: Portal, history: History, about: About, known_groups: Callable[[], Awaitable[set[str] | None]]
+    ) -> None:
+        self._known_groups = known_groups
         self._history = history
-        self._families = about.families
+        self._about = about
         self._portal = portal
         self._slots = asyncio.Semaphore(REQUESTS_MAX)
 
@@ -52,6 +57,7 @@ class Alarms:
         """Return the limit crossings as `[[time, station, beyond the limit, value], ...]`, or `{"error": ...}`."""
         try:
             area, query = read_map_query(request, self._portal), self._parse(request)
+            family = None if query.name is None else self._family(query.name, await self._known_groups())
         except (msgspec.ValidationError, ValueError) as error:
             return web.json_response({"error": str(error)}, status=400)
         if self._slots.locked():
@@ -61,7 +67,7 @@ class Alarms:
             name: (series, bounds)
             for name, series in stations.series.items()
             if area.covers(series.newest.latitude, series.newest.longitude)
-            and (bounds := self._bounds(query, series)) is not None
+            and (bounds := _bounds(query, family, series)) is not None
         }
         found: list[Crossing] = []
         async with self._slots:
@@ -82,12 +88,11 @@ class Alarms:
         body = msgspec.json.encode(heapq.nlargest(ALARMS_MAX, found))
         return web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})
 
-    def _bounds(self, query: _AlarmQuery, series: StationSeries) -> Bounds | None:
-        """Return the bounds for the group that a station is in now, or None if no limit applies to it."""
-        if query.name is None:
-            return Bounds(query.low, query.limit)
-        applying = (one for one in self._families[query.name] if not one.where or one.name in series.newest.groups)
-        return next((Bounds(*limit.bounds) for limit in applying), None)
+    def _family(self, name: str, groups: set[str] | None) -> list[Limit]:
+        for family in self._about.families(groups):
+            if any(one.name == name for one in family):
+                return family
+        raise ValueError(f"the page does not offer the limit {name[:100]!r}")
 
     def _parse(self, request: web.Request) -> _AlarmQuery:
         query = msgspec.convert(dict(request.query), _AlarmQuery, strict=False)
@@ -95,9 +100,14 @@ class Alarms:
             raise ValueError(f"hours is {query.hours}, expected one of {[0, *self._portal.needed]}")
         if query.name is None and query.limit is None and query.low is None:
             raise ValueError("expected `limit`, `low` or the `name` of a limit")
-        if query.name is not None and query.name not in self._families:
-            raise ValueError(f"the page does not offer the limit {query.name[:100]!r}")
         return query
+
+
+def _bounds(query: _AlarmQuery, family: list[Limit] | None, series: StationSeries) -> Bounds | None:
+    """Return the bounds for the group that a station is in now, or None if no limit applies to it."""
+    if family is None:
+        return Bounds(query.low, query.limit)
+    return next((Bounds(*one.bounds) for one in family if not one.where or one.name in series.newest.groups), None)
 
 
 def read_map_query(request: web.Request, portal: Portal) -> MapQuery:

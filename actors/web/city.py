@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
+from collections.abc import Container
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -18,7 +19,7 @@ from actors.web.history import ChartRoutes, history_of
 from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
-from actors.web.users import Visitor
+from actors.web.users import POLL_S, Visitor
 
 
 class MapView:
@@ -35,7 +36,8 @@ class MapView:
         self._waiting: Counter[str] = Counter() if first is None else first._waiting
         self.constant: dict[str, Handler] = _constant_routes(about) if first is None else first.constant
         """The routes whose responses are the same for all users."""
-        portal = Portal(settings, about.quantities, about.hours_needed, self._viewers)
+        self._site, self._about, self._visitor = site, about, visitor
+        portal = self._portal = Portal(settings, about.quantities, about.hours_needed, self._viewers)
         self._history = history_of(site, visitor)
         self._sockets = VisitorSockets(site, visitor, portal, self._history)
         self._history.filled = self._sockets.feed.history_filled.set
@@ -43,8 +45,9 @@ class MapView:
         charts = ChartRoutes(self._history, self._waiting)
         self.routes: dict[str, Handler] = {
             **self.constant,
+            "/about": self._describe,
             "/live": self._sockets.serve,
-            "/alarms": Alarms(portal, self._history, about).serve,
+            "/alarms": Alarms(portal, self._history, about, self._known_groups).serve,
             "/conditions": self._conditions.serve,
             "/coverage": Coverage(portal, settings.readings, self._sockets.feed.sources).serve,
             "/history": charts.as_json,
@@ -61,16 +64,31 @@ class MapView:
                 tasks.create_task(self._sockets.run())
                 tasks.create_task(self._conditions.run())
 
+    async def _describe(self, request: web.Request) -> web.Response:
+        return about_response(request, self._about, await self._known_groups())
+
+    async def _known_groups(self) -> set[str] | None:
+        """Return the names of the limits with `where` that the user may know, or None for all.
+
+        These are the limits that the user's stations have matched. The user's filter cannot decide this: a group may
+        list trucks, while the filter tests the customer.
+        """
+        permission = await self._visitor.permission(POLL_S) if self._site.local else None
+        if permission is not None and permission.unrestricted_receive:
+            return None
+        return {name for stations in self._portal.city.values() for name in stations.groups}
+
+
+def about_response(request: web.Request, about: About, groups: Container[str] | None) -> web.Response:
+    return StaticBody(about.document(groups), "application/json").response(request, "private, no-cache")
+
 
 def _constant_routes(about: About) -> dict[str, Handler]:
-    documents = {"/about": about.document(), "/outline": about.outline}
-    return {path: _constant_json(content) for path, content in documents.items() if content is not None}
-
-
-def _constant_json(content: bytes) -> Handler:
-    body = StaticBody(content, "application/json")
+    if about.outline is None:
+        return {}
+    body = StaticBody(about.outline, "application/json")
 
     async def answer(request: web.Request) -> web.Response:
         return body.response(request)
 
-    return answer
+    return {"/outline": answer}

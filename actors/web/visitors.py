@@ -30,7 +30,7 @@ from msgspec import Meta
 
 from actors.web.about import About
 from actors.web.api.logins import USERS_AGE_S
-from actors.web.city import MapView
+from actors.web.city import MapView, about_response
 from actors.web.guard import visitor_address
 from actors.web.history import history_of
 from actors.web.output import in_turns
@@ -186,6 +186,8 @@ class _Visitors:
         if request.path in self.public.constant:
             return await self.public.constant[request.path](request)
         if not self._has_space_for(session):
+            if request.path == "/about":  # the page must load to show the reason
+                return about_response(request, self._about, ())
             return await _turn_away(request, f"the page has its limit of {VIEWS_MAX} logged-in users")
         with self._view_of(session) as own:
             watching = asyncio.create_task(self._disconnect_at_change(request, _view_id(session), own))

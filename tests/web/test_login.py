@@ -17,6 +17,7 @@ from tests.web.browser import accessibility_findings, opened
 from tests.web.fleet_site import ROLES, WARM, fleet_of, json_when, set_users, truck
 from tests.web.test_history import write
 from tests.web.test_server import asking, frame_with, refusal, stations_become
+from tests.web.trucks import SINGLE
 
 STORED = {"output": {"path": "output", "all": True, "segment_age_s": 0.05}}
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -241,3 +242,26 @@ async def test_a_required_login_is_a_page_of_its_own(tmp_path, browser):
         await fleet.boss.define("warm", WARM)
         await fleet.boss.publish_many([truck("bolt-1", 9), truck("acme-1", 9, truck=MARKUP)])
         await expect(page.locator(".conditions.active bdi")).to_have_text([MARKUP, "warm"])
+
+
+async def test_a_visitor_learns_only_the_limits_of_its_own_devices_groups(tmp_path, browser):
+    limits = [
+        SINGLE | {"name": "Acme frozen", "value": -18, "where": {"truck": "acme-1"}},
+        SINGLE | {"name": "Bolt vaccines", "value": 5, "where": {"truck": "bolt-2"}},
+    ]
+    (tmp_path / "limits.yaml").write_text(json.dumps({"limits": limits}))
+
+    async def known_to(user):
+        text = await (await (await fleet.visitor(user)).get("/about")).text()
+        return [one["name"] for one in limits if one["name"] in text]
+
+    async with fleet_of(tmp_path, limits=str(tmp_path / "limits.yaml")) as fleet, opened(browser, fleet.url) as page:
+        await page.request.post(f"{fleet.url.rstrip('/')}/login", data={"user": "acme", "password": "emca"})
+        await page.reload()
+        await fleet.boss.publish_many([truck("acme-1", 4), truck("bolt-2", 4)], valid_for=600)
+        await expect(page.locator(".bounds li")).to_have_text(["Acme frozen ≤ -18 °C"])
+        assert [await known_to(user) for user in ("acme", None)] == [["Acme frozen"], []]
+        assert await known_to("boss") == ["Acme frozen", "Bolt vaccines"]
+        http = await fleet.visitor("acme")
+        answers = [await http.get("/alarms", params={"quantity": "temp", "name": one["name"]}) for one in limits]
+        assert [one.status for one in answers] == [200, 400]

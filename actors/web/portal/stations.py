@@ -21,6 +21,8 @@ class Stations:
         self.series: OrderedDict[str, StationSeries] = OrderedDict()
         self.rows: dict[str, StationRow] = {}
         """Each station's state as of the last call to `take_changes`."""
+        self.groups: set[str] = set()
+        """The names of the limits with `where` that any of those rows has matched."""
         self.crowded = False
         """Whether a station has been evicted because there were more than STATIONS_MAX."""
         self._clock = CityClock(self.series)
@@ -45,6 +47,7 @@ class Stations:
 
     def clear(self) -> None:
         self.series.clear()
+        self.groups.clear()
         self._touched = dict.fromkeys(self.rows)
         self._clock, self.crowded = CityClock(self.series), False
 
@@ -71,6 +74,7 @@ class Stations:
                 changes[name] = None
             elif (row := self.series[name].row(self._needed)) != self.rows.get(name):
                 changes[name] = self.rows[name] = row
+                self.groups.update(row.groups)
         self._touched.clear()
         return changes
 

@@ -29,6 +29,8 @@ let paused = null;
 const limits = new Map();
 /** @type {string | null} The station whose panel is on the screen. */
 let openStation = choices.station;
+/** The groups of limits that the server has described, or has been asked for. */
+let knownGroups = groupNames();
 let spoken = { text: "", subject: "", atMs: 0 };
 // Loaded at first use.
 /** @type {{ station?: typeof import("./station.js"), alarms?: typeof import("./alarms.js"), conditions?: typeof import("./conditions.js"), coverage?: typeof import("./coverage.js") }} */
@@ -83,9 +85,33 @@ function togglePause() {
 /** @param {string} wanted */
 const quantityNamed = (wanted) => about.quantities.find(({ name }) => name === wanted) ?? about.quantities[0];
 
+function groupNames() {
+  return new Set(about.quantities.flatMap(({ limits }) => limits.flatMap(({ groups }) => groups.map(({ name }) => name))));
+}
+
+/**
+ * Fetch the limits again, because the server describes a group only once one of the visitor's stations is in it.
+ * Drawing waits, so that no station is shown against the wrong limit.
+ * @param {string[]} groups
+ */
+async function loadLimits(groups) {
+  ready = false;
+  /** @type {About | null} */
+  const now = await fetch("about", { signal: AbortSignal.timeout(5000) }).then((response) => (response.ok ? response.json() : null)).catch(() => null);
+  for (const quantity of about.quantities) {
+    quantity.limits = now?.quantities.find(({ name }) => name === quantity.name)?.limits ?? quantity.limits;
+  }
+  knownGroups = new Set([...groupNames(), ...groups]);
+  if (now === null) setTimeout(() => (knownGroups = groupNames()), REDRAW_MS);
+  ready = true;
+  draw();
+}
+
 function draw() {
   if (!ready) return;
   const picture = paused ?? live.picture;
+  const groups = [...(picture?.rows.values() ?? [])].flatMap((row) => row[8]);
+  if (groups.some((name) => !knownGroups.has(name))) return void loadLimits(groups);
   const quantity = quantityNamed((picture?.question ?? choices).quantity);
   const chosen = quantityNamed(choices.quantity);
   limits.set(chosen, chosenLimit(chosen, choices));

@@ -49,7 +49,8 @@ export function sentence({ picture, marks, limit, quantity, states }) {
  */
 function boundsInUse({ marks, limit, quantity }) {
   if (!limit || isCeiling(limit)) return "";
-  const used = [limit, ...limit.groups].filter(({ name }) => marks.some((mark) => mark.limit?.name === name));
+  const listed = (limit.low ?? limit.value) === null ? limit.groups : [limit, ...limit.groups];
+  const used = listed.filter(({ name }) => marks.some((mark) => mark.limit?.name === name));
   const unlimited = marks.filter((mark) => !mark.limit).length;
   return html`<ul class="bounds">
     ${used.map((one) => html`<li><bdi>${one.name}</bdi> <b>${boundsText(one)}\u00a0${quantity.unit}</b></li>`)}
