@@ -187,7 +187,8 @@ class ClusterServices:
     async def _run_sinks(self) -> None:
         from actors.sinks.supervisor import RELOADED, supervise_sinks
 
-        if self._is_recorded:  # the sinks find the coordinator by its record
+        # The sinks find the coordinator by its record. Without a connection point, they would fail and back off.
+        if self._is_recorded and any(one.get("client_address") for one in (await self._admin.status())["members"]):
             await supervise_sinks(
                 self._config, self._run, lambda: self._in_thread(self._store.documents.get, RELOADED), log.warning
             )

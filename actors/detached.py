@@ -18,7 +18,7 @@ import msgspec
 from actors.commands.admin_client import open_admin
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
 from actors.logs import Info
-from actors.sinks.supervisor import reloaded_sinks
+from actors.sinks.supervisor import NOT_STARTED, reloaded_sinks, wait_for_start
 from actors.startup.obstacles import check_start
 from actors.startup.progress import StepProgress
 from actors.startup.ray_facts import coordinator_actors, kill_actors
@@ -82,7 +82,10 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
             for line in _changes(run, config, policy, await _reloaded_settings(config, run)):
                 say(line)
         progress.step("waiting until the cluster serves")
-        return await _serving(config)
+        broker = await _serving(config)
+        if not await wait_for_start(broker.admin):  # a new sink misses what is published before it has subscribed
+            say(NOT_STARTED)
+        return broker
     finally:
         progress.done()
 

@@ -20,7 +20,7 @@ import msgspec
 from actors.commands.admin_client import admin_of, run_file_of
 from actors.edge.settings import load_edge_settings
 from actors.logs import Info
-from actors.sinks.supervisor import reloaded_sinks, request_reload, wait_for_start
+from actors.sinks.supervisor import NOT_STARTED, reloaded_sinks, request_reload, wait_for_start
 from actors.startup.run_files import ConfigFile, RunFile, read_run_file, write_run_file
 from actors.storage.users_file import stamp_of
 from cluster.admin import Admin
@@ -178,7 +178,7 @@ async def reload_file(cluster: Config, path: str) -> Outcome:
     if any(key.startswith(("sinks.", "client_port.tls.")) for key in plan.live):
         revision = await asyncio.to_thread(request_reload, cluster, plan.config.sinks)
         if not await wait_for_start(admin, revision):
-            problems.append("some sinks have not started yet; see `kittiwake sink list`")
+            problems.append(NOT_STARTED)
     deadline_s = asyncio.get_running_loop().time() + APPLY_S
     while (waiting := await _waiting_for(admin, cluster, state["version"])) and (
         asyncio.get_running_loop().time() < deadline_s

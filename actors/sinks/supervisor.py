@@ -35,6 +35,7 @@ RELOADED = "sinks.json"
 POLL_S = 0.5
 START_S = 20.0
 """How long to wait for the sinks to subscribe."""
+NOT_STARTED = "some sinks have not started yet; see `kittiwake sink list`"
 
 
 class ReloadedSinks(msgspec.Struct):
@@ -86,14 +87,14 @@ def _is_starting(row: dict[str, Any]) -> bool:
     return row["state"] in ("starting", "down") or (row["state"] == "running" and row["has_previous_filter"])
 
 
-async def wait_for_start(admin: Admin, revision: str = "") -> bool:
-    """Wait until every sink of this revision has subscribed or failed. Return False after START_S."""
+async def wait_for_start(admin: Admin, revision: str | None = None) -> bool:
+    """Wait until every sink, of this revision if one is given, has subscribed or failed. Return False after START_S."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(START_S):
             while True:
                 with contextlib.suppress(KittiwakeError):
                     report = await admin.sinks()
-                    if report["revision"] == revision and not any(map(_is_starting, report["sinks"].values())):
+                    if revision in (None, report["revision"]) and not any(map(_is_starting, report["sinks"].values())):
                         return True
                 await asyncio.sleep(POLL_S / 10)
     return False
@@ -159,7 +160,7 @@ async def running_sinks(config: Config, log: Callable[[str], None]) -> AsyncIter
     supervisor = asyncio.create_task(supervise_sinks(config, run, read_reloaded, log))
     try:
         if config.sinks and not await wait_for_start(admin_of(run, config=config)):
-            log("some sinks have not started yet; see `kittiwake sink list`")
+            log(NOT_STARTED)
         yield
     finally:
         supervisor.cancel()

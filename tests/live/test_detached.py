@@ -27,13 +27,14 @@ class Machine:
 
     def __init__(self, folder, settings):
         folder.mkdir()
-        (folder / "city.yaml").write_text(json.dumps(settings))
+        self.config = folder / "city.yaml"
+        self.config.write_text(json.dumps(settings))
         self._folder = folder
 
     def start(self, *words, **variables):
         return subprocess.Popen(
             [sys.executable, "-m", "actors.cli", *words],
-            env=os.environ | {"KITTIWAKE_CONFIG": str(self._folder / "city.yaml")} | variables,
+            env=os.environ | {"KITTIWAKE_CONFIG": str(self.config)} | variables,
             cwd=self._folder,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -192,3 +192,16 @@ async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch)
     store = SimpleNamespace(postgres=None)
     assert await run_record.has_coordinator(store, 60)
     assert not await run_record.has_coordinator(store, 60)  # the cluster has stopped
+
+
+@conversation
+async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(machines, tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.sinks.supervisor.START_S", 0.05)
+    monkeypatch.setattr(ClusterServices, "_run_sinks", lambda _: asyncio.sleep(0))
+    config = machines[0].config
+    async with coordinator(config, tmp_path / "first"):
+        for state in ("starting", "retrying"):
+            said = []
+            await open_admin(config).sinks({"revision": "reloaded", "sinks": {"chat": {"state": state}}})
+            await detached.start_or_attach(config, fresh=False, say=said.append)
+            assert any("sinks have not started" in line for line in said) == (state == "starting")
