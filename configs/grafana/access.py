@@ -47,7 +47,8 @@ LOGINS = Row(
         ),
         Panel(
             "Failed logins",
-            "Failed logins in the last 5 minutes, by outcome. The broker's log has the addresses.",
+            "Failed logins of SDK and MQTT clients in the last 5 minutes, by outcome. The logs have their "
+            "addresses, and also the failed logins to the web pages and the HTTP APIs.",
             (Query(grown("logins_total", by="outcome", of='outcome!="accepted"', window="5m"), "{{outcome}}"),),
             kind="stacked",
         ),
