@@ -21,6 +21,7 @@ from actors.commands.analyse_options import (
     follow_options,
     input_of,
     input_options,
+    noun_of,
     operations_in,
     reading_options,
     subscriptions_in,
@@ -186,12 +187,14 @@ def delay(transitions: IO[bytes] | None, margin: int, **given: Any) -> None:
 @transitions_option
 @margin_option
 @click.option("--title", metavar="TEXT", help="Title of the report.")
+@click.option("--noun", nargs=2, metavar="ONE MANY", help="The word for a station. Default: the cluster's web.noun.")
 @click.option("--k", type=click.IntRange(min=1, max=100), default=5, show_default=True, help="Top readings to show.")
 def report(
     limits_path: str | None,
     transitions: IO[bytes] | None,
     margin: int,
     title: str | None,
+    noun: tuple[str, str] | None,
     k: int,
     **given: Any,
 ) -> None:
@@ -211,6 +214,7 @@ def report(
             k=k,
             margin_s=float(margin),
             operations=operations,
+            noun=noun or noun_of(given["source"], given["config_path"]),
         ).check()
         folder, memory = folder_of(given.pop("folder")), given.pop("memory")
         page = make_report(input_of(given, None), folder, options, title, memory)

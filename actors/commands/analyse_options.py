@@ -164,6 +164,15 @@ def _locate(place: str | None, config_path: str | None, kind: str) -> str:
     return place if place is not None and kind != "kittiwake" else output_location(config)
 
 
+def noun_of(place: str | None, config_path: str | None) -> tuple[str, str]:
+    """Return the map's word for a station, in the singular and the plural. A folder alone selects no cluster."""
+    from actors.commands.output import config_for
+
+    nouns = {} if place is not None and config_path is None else config_for(place, config_path).web.noun
+    one, many = nouns.get("en") or next(iter(nouns.values()), ["station", "stations"])
+    return one, many
+
+
 def columns_of(given: dict[str, Any]) -> ReadingColumns:
     """Remove the attribute-name and time options from `given` and return them as ReadingColumns."""
     from cluster.spark.jobs.readings import ReadingColumns

@@ -5,6 +5,7 @@ from datetime import datetime
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.output.rows import Row
 from cluster.readings.limits import limits_from
@@ -75,10 +76,12 @@ def test_the_job_writes_excursions_and_means_beyond_either_bound(read):
 @pytest.mark.slow
 def test_the_report_lists_the_minutes_out_of_range(read):
     unused = FROZEN | {"name": "<Vaccines>", "where": {"cargo": "vaccine"}}
-    found = facts.gather(read, options_with(CHILLED, FROZEN, unused))
+    found = facts.gather(read, replace(options_with(CHILLED, FROZEN, unused), noun=("truck", "<trucks>")))
     assert found.excursions[0] == facts.Excursion(datetime(2017, 6, 30, 22, 6), "Chilled", "warm", 20, 12.5, "°C")
     text = " ".join(re.sub(r"<[^>]+>", " ", page(found, "Fleet")).split())
     assert "Minutes out of range 43 in 8 excursions" in text
     assert "warm Chilled: 2 to 8 °C 22 20 2 10 0 2 1 12.5 7 Frozen: at most -18 °C 10" in text
     assert "Cold chain 4 of 4" in text
-    assert "applied to no reading of a named station: &lt;Vaccines&gt;" in text
+    assert "applied to no reading of a named truck: &lt;Vaccines&gt;" in text
+    assert "of 4 &lt;trucks&gt;" in text
+    assert "station" not in text.partition("Fleet Fleet")[2].lower()

@@ -87,7 +87,7 @@ def station_map(facts: Facts, set_: str) -> str:
     north_mark = tag("path", d=f"M{width - 22:g},36l5,-14l5,14z", class_="north") + text(
         width - 17, 50, "N", class_="tick", anchor="middle"
     )
-    return picture(width, height, f"Map of the stations by limits of {set_} exceeded", *marks, scale, north_mark)
+    return picture(width, height, f"Map of the {facts.nouns} by limits of {set_} exceeded", *marks, scale, north_mark)
 
 
 def _about(one: Station, wrong: Sequence[Compliance], assessed: bool) -> str:

@@ -162,6 +162,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """The longest time out of range comes first."""
     excursions: list[Excursion] = []
     """The longest excursions."""
+    noun: str = "station"
+    nouns: str = "stations"
     whole: bool = True
     """Whether this is the final report instead of a preliminary one.
 
@@ -215,6 +217,8 @@ def gather(
         delays=[],
         phases=[],
         epochs=[],
+        noun=options.noun[0],
+        nouns=options.noun[1],
         whole=False,
     )
     if early is not None:

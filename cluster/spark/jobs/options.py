@@ -46,6 +46,8 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     """
     delta: bool = False
     """Whether `store` writes a Delta Lake table instead of plain Parquet."""
+    noun: tuple[str, str] = ("station", "stations")
+    """The report's word for a station, in the singular and the plural."""
 
     def check(self) -> JobOptions:
         """Validate the timezone and the constraints between options, and return self. Raises ConfigError."""

@@ -80,6 +80,10 @@ def _head(words: str) -> str:
     return f'<th scope="row">{escape(words)}</th>'
 
 
+def _heading(noun: str) -> str:
+    return noun[:1].upper() + noun[1:]
+
+
 def _class(name: str) -> str:
     return f' class="{name}"' if name else ""
 
@@ -94,19 +98,19 @@ def _subtitle(facts: Facts) -> str:
         return "no readings"
     stations = len(facts.stations) + facts.stations_left_out
     span = f"{facts.first:%d %B %Y, %H:%M} to {facts.last:%d %B %Y, %H:%M} ({escape(facts.timezone)})"
-    return f"{facts.readings:,} readings of {stations} stations, {span}"
+    return f"{facts.readings:,} readings of {stations} {escape(facts.noun if stations == 1 else facts.nouns)}, {span}"
 
 
 def _summary(facts: Facts) -> str:
     stations = len(facts.stations) + facts.stations_left_out
     cards = [
         ("Readings", f"{facts.readings:,}", f"over {length_of(facts).days:,} days"),
-        ("Stations", f"{stations}", f"{len(facts.quantities)} quantities"),
+        (_heading(facts.nouns), f"{stations}", f"{len(facts.quantities)} quantities"),
     ]
     for each in _sets(facts):
         wrong = charts.exceeded(facts.compliance, each)
         assessed = {one.station for one in facts.compliance if one.set == each}
-        cards.append((each, f"{len(wrong)} of {len(assessed)}", "stations with a limit exceeded"))
+        cards.append((each, f"{len(wrong)} of {len(assessed)}", f"{facts.nouns} with a limit exceeded"))
     if facts.ranges:
         minutes, count = sum(one.minutes_outside for one in facts.ranges), sum(one.excursions for one in facts.ranges)
         cards.append(("Minutes out of range", _minutes(minutes), f"in {count:,} excursion{'s' * (count != 1)}"))
@@ -151,13 +155,13 @@ def _maps(facts: Facts) -> str:
     if not drawn:
         return ""
     keys = "".join(f'<span><i class="dot {kind}"></i>{words}</span>' for _, kind, words in GRADES)
-    left_out = facts.stations_left_out
-    note = f"<p>{left_out} stations with fewer readings are not drawn.</p>" if left_out else ""
+    left_out, noun = facts.stations_left_out, escape(facts.noun)
+    note = f"<p>{left_out} {escape(facts.nouns)} with fewer readings are not drawn.</p>" if left_out else ""
     return (
-        "<p>A circle is a station, its number how many limits of the list were exceeded. Point at it for details.</p>"
+        f"<p>Each {noun} is a circle with the number of limits that it exceeded. Point at it for details.</p>"
         f'<p class="legend">{keys}<span><i class="dot none"></i>no limit applies</span></p>'
         f'<div class="maps">{"".join(drawn)}</div>{note}'
-        f"<details><summary>Station by station</summary>{_station_table(facts)}</details>"
+        f"<details><summary>Results by {noun}</summary>{_station_table(facts)}</details>"
     )
 
 
@@ -169,7 +173,7 @@ def _station_table(facts: Facts) -> str:
         words = ["<br>".join(escape(charts.what_of(each)) for each in wrong[set_].get(one.name, ())) for set_ in sets]
         cells = [("", each or "–") for each in words]
         rows.append(row(("n", f"{one.readings:,}"), *cells, first=_head(one.name)))
-    return table([("", "Station"), ("n", "Readings"), *(("", each) for each in sets)], rows)
+    return table([("", _heading(facts.noun)), ("n", "Readings"), *(("", each) for each in sets)], rows)
 
 
 def _bounds(limit: Limit) -> str:
@@ -201,12 +205,12 @@ def _ranges(facts: Facts) -> str:
             )
         )
     numbers = ("Minutes out of range", "Above", "Below", "Within", "Without data", "Excursions", "Lowest", "Highest")
-    head = [("", "Station"), ("", "Limit"), *(("n", each) for each in numbers)]
+    head = [("", _heading(facts.noun)), ("", "Limit"), *(("n", each) for each in numbers)]
     notes = ["A reading counts until the next one. Longer gaps than the limit's gap_minutes are time without data."]
     if len(facts.ranges) > RANGES_MAX:
         notes.append(f"The worst {RANGES_MAX} of {len(facts.ranges):,} rows are shown.")
     if unused := sorted(limits.keys() - {one.limit for one in facts.ranges}):
-        notes.append(f"These limits applied to no reading of a named station: {', '.join(unused)}.")
+        notes.append(f"These limits applied to no reading of a named {facts.noun}: {', '.join(unused)}.")
     return f"<p>{escape(' '.join(notes))}</p>{table(head, rows, key='ranges') if rows else ''}"
 
 
@@ -221,7 +225,13 @@ def _excursions(facts: Facts) -> str:
         )
         for one in facts.excursions
     ]
-    head = [("", "Station"), ("", "Limit"), ("", f"From ({facts.timezone})"), ("n", "Minutes"), ("n", "Worst reading")]
+    head = [
+        ("", _heading(facts.noun)),
+        ("", "Limit"),
+        ("", f"From ({facts.timezone})"),
+        ("n", "Minutes"),
+        ("n", "Worst reading"),
+    ]
     return f"<h3>Longest excursions</h3>{table(head, rows, key='excursions')}" if rows else ""
 
 
@@ -231,7 +241,7 @@ def _limits(facts: Facts) -> str:
         if one.averaging != "reading":
             found.setdefault(one.limit, []).append(one)
     rows = [_limit_row(limit, found[limit.name]) for limit in facts.limits.limits if limit.name in found]
-    head = [("", "Limit"), ("", "Mean over"), ("n", "Value"), ("", "Verdict"), ("", "Worst station")]
+    head = [("", "Limit"), ("", "Mean over"), ("n", "Value"), ("", "Verdict"), ("", f"Worst {facts.noun}")]
     head += [("n", "Times there"), ("n", "Time beyond there"), ("n", "Worst mean")]
     return table(head, rows) if rows else ""
 
@@ -273,7 +283,13 @@ def _episodes(facts: Facts) -> str:
         )
         for one in facts.episodes
     ]
-    head = [("", "Station"), ("", "Limit"), ("", "From (UTC)"), ("n", "Without a break"), ("n", "Worst mean")]
+    head = [
+        ("", _heading(facts.noun)),
+        ("", "Limit"),
+        ("", "From (UTC)"),
+        ("n", "Without a break"),
+        ("n", "Worst mean"),
+    ]
     return f"<h3>Longest times beyond a limit</h3>{table(head, rows, key='episodes')}"
 
 
@@ -285,7 +301,7 @@ def _series(facts: Facts) -> str:
     if not drawn:
         return ""
     return (
-        "<p>Daily means: the line is the mean of all stations, the band reaches from the lowest station to the "
+        f"<p>Daily means: the line is the mean of all {escape(facts.nouns)}, the band reaches from the lowest to the "
         f'highest. Dashed: limit values for a day.</p><div class="plots">{"".join(drawn)}</div>'
     )
 
@@ -297,12 +313,12 @@ def _heat_maps(facts: Facts) -> str:
     ]
     if not drawn:
         return ""
-    words = f"Mean of each hour of the day ({escape(facts.timezone)}), by weekday, over all stations."
+    words = f"Mean of each hour of the day ({escape(facts.timezone)}), by weekday, over all {escape(facts.nouns)}."
     return f'<p>{words}</p><div class="plots">{"".join(drawn)}</div>'
 
 
 def _top(facts: Facts) -> str:
-    head = [("n", "Rank"), ("n", "Value"), ("", "Station"), ("n", "Time")]
+    head = [("n", "Rank"), ("n", "Value"), ("", _heading(facts.noun)), ("n", "Time")]
     tables = []
     for quantity in ordered(facts.highest):
         rows = [

@@ -24,7 +24,7 @@ from py4j.protocol import Py4JNetworkError
 import cluster.spark
 from actors.cli import main
 from actors.commands import analyse
-from actors.commands.analyse_options import Duration, operations_in, subscriptions_in
+from actors.commands.analyse_options import Duration, noun_of, operations_in, subscriptions_in
 from actors.commands.failures import CommandFailure, Interrupted
 from cluster.errors import ConfigError, SparkError
 from cluster.output.disk import LocalDisk
@@ -527,3 +527,11 @@ def test_the_grades_of_stations_can_be_told_apart(kind: str) -> None:
         (colour,) = re.findall(rf"--{name}: (#\w+);", style)  # the same for light and dark themes
         seen.append(lab(colour, BLINDNESSES[kind]))
     assert min(math.dist(one, other) for one, other in combinations(seen, 2)) > 25
+
+
+def test_the_report_takes_its_word_for_a_station_from_the_cluster(tmp_path):
+    (file := tmp_path / "a.yaml").write_text("web: {noun: {en: [truck, <trucks>]}}")
+    assert noun_of("out", None) == ("station", "stations")
+    noun, nouns = noun_of("out", str(file))
+    text = page.page(msgspec.structs.replace(NOTHING, noun=noun, nouns=nouns), "Fleet").partition("<body>")[2]
+    assert ("&lt;trucks&gt;" in text, "station" in text.lower()) == (True, False)
