@@ -166,10 +166,10 @@ class Lines:
 def decoded_yaml(text: bytes) -> str:
     """Return a YAML file's text as it is parsed. Raises UnicodeDecodeError."""
     utf16 = text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return _tidied(text.decode("utf-16" if utf16 else "utf-8-sig"))
+    return tidied(text.decode("utf-16" if utf16 else "utf-8-sig"))
 
 
-def _tidied(text: str) -> str:
+def tidied(text: str) -> str:
     """Remove a Markdown fence around the text, and replace no-break spaces that are meant as YAML's white space."""
     if fenced := re.fullmatch(r"(\s*)```(?:ya?ml)?[ \t]*(\r?\n.*\n)```\s*", text, re.DOTALL):
         text = fenced[1] + fenced[2]

@@ -17,7 +17,7 @@ import yaml
 
 from cluster.errors import ConfigError
 from cluster.users.document import FILE_BYTES, User
-from cluster.yaml_lines import Lines
+from cluster.yaml_lines import Lines, tidied
 
 STANDARD_ROLES: Final = """\
 roles:
@@ -74,7 +74,7 @@ def with_user(text: str, name: str, user: User, source: str) -> str:
 def with_users(text: str, changed: Mapping[str, User], source: str) -> str:
     """Replace or append one or more users, in time linear in the size of the result. Raises like `with_user`."""
     entries = {name: entry_of(user) for name, user in changed.items()}
-    root = _parse(text, source)
+    root = _parse(text := tidied(text), source)
     former = _users(root, source)
     users = {} if former is None else _plain(former[1]) or {}
     assert isinstance(users, dict), "users are a mapping"
@@ -94,7 +94,7 @@ def with_users(text: str, changed: Mapping[str, User], source: str) -> str:
 
 def without_user(text: str, name: str, source: str) -> str:
     """Return the file's text with an existing user removed. Raises ConfigError like `with_user`."""
-    root = _parse(text, source)
+    root = _parse(text := tidied(text), source)
     former = _users(root, source)
     assert former is not None, f"{name} is no user"
     pairs = former[1].value

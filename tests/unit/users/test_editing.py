@@ -155,3 +155,9 @@ def test_any_order_of_changes_gives_the_same_users_as_a_dictionary() -> None:
 def test_an_entry_says_only_what_is_set() -> None:
     assert entry_of(User(role="a", disabled=True)) == "{role: a, disabled: true}"
     assert entry_of(User(role="a", certificate="x.example")) == "{role: a, certificate: x.example}"
+
+
+@pytest.mark.parametrize("text", ["```yaml\nusers:\n  a: {role: r}\n```\n", "users:\n\xa0\xa0a:\xa0{role: r}\n"])
+def test_a_file_that_was_pasted_from_a_web_page_can_be_edited(text):
+    assert with_user(text, "b", User(role="r"), "f").split() == ["users:", "a:", "{role:", "r}", "b:", "{role:", "r}"]
+    assert without_user(text, "a", "f").split() == ["users:"]
