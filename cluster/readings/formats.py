@@ -41,6 +41,8 @@ def open_readings(path: str | Path, format: str | None = None, table: TableOptio
 
 
 def _guess(path: Path) -> str:
+    if (path / "_kittiwake").is_dir():
+        raise ReadingsError(f"{path}: is a cluster's matched output; `kittiwake sub FILTER --since 24h` reads that")
     if path.is_dir():
         return "madrid"
     name = path.name.lower().removesuffix(".gz")

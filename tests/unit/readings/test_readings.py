@@ -202,3 +202,9 @@ def test_open_readings(tmp_path: Path) -> None:
     ):
         with pytest.raises(ReadingsError, match=reason):
             open_readings(path, format)
+
+
+def test_a_matched_output_is_refused_with_the_command_that_reads_it(tmp_path):
+    (tmp_path / "_kittiwake").mkdir()
+    with pytest.raises(ReadingsError, match="--since"):
+        open_readings(tmp_path)
