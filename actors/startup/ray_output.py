@@ -2,6 +2,8 @@
 
 Ray would add a coloured prefix to each line, and a notice for each dead process, which the cluster reports itself. Ray
 has no option for this, so one private function is replaced. If that function is missing, the output is left as it is.
+
+A head node that starts in this process gets no log monitor: `worker_logs.py` reads its workers' output instead.
 """
 
 from __future__ import annotations
@@ -9,10 +11,12 @@ from __future__ import annotations
 import contextlib
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 from actors.logs import forward
+from actors.startup.worker_logs import WorkerLogs
 from actors.supervision.supervisor import deaths
 
 log = logging.getLogger("kittiwake")
@@ -44,7 +48,30 @@ def ray_output(*, show_deaths: bool) -> Iterator[None]:
     former = ray_log.handlers, ray_log.propagate
     module.print_to_stdstream, ray_log.handlers, ray_log.propagate = show, [], True
     try:
-        yield
+        with _without_log_monitor(show):
+            yield
     finally:
         module.print_to_stdstream = original
         ray_log.handlers, ray_log.propagate = former
+
+
+@contextlib.contextmanager
+def _without_log_monitor(show: Callable[[dict[str, Any]], None]) -> Iterator[None]:
+    from ray._private import node
+
+    kind: Any = node.Node
+    original = kind.start_log_monitor
+
+    def start(this: Any) -> None:
+        if not this.head:
+            original(this)
+            return
+        folder, address = Path(this.get_logs_dir_path()), this.node_ip_address
+        logs = WorkerLogs(folder, lambda line, pid: show({"lines": [line], "pid": pid, "ip": address}))
+        logs.start()
+        stack.callback(logs.close)
+
+    with contextlib.ExitStack() as stack:
+        stack.callback(setattr, kind, "start_log_monitor", original)
+        kind.start_log_monitor = start
+        yield

@@ -1,0 +1,122 @@
+"""Follows the output of a private Ray instance's workers, and limits the disk space of their log files.
+
+This replaces Ray's log monitor, which is a process of 45 MB and keeps every dead worker's files open. Workers write to
+files rather than to a pipe, so that a blocked terminal cannot stall them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import threading
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+
+POLL_S = 0.5
+SCAN_POLLS = 10
+"""Dead workers are looked for at every so many polls. New workers are found at the next poll."""
+KEPT_WORKERS = 20
+"""The number of dead workers whose log files are kept for diagnosis."""
+FILE_BYTES = 8 << 20
+"""A worker's output file is emptied once this much of it has been read."""
+
+_OUTPUT = re.compile(r"worker-(?P<id>[0-9a-f]+)-.*?(?P<pid>\d+)\.(out|err)")
+_MARKERS = (":job_id:", ":actor_name:", ":task_name:")
+"""The beginnings of the lines that Ray writes for its log monitor."""
+
+
+class _Output:
+    """The file that receives a worker's stdout or stderr."""
+
+    def __init__(self, path: Path, worker: str, pid: int) -> None:
+        self.worker, self.pid = worker, pid
+        self.descriptor = os.open(path, os.O_RDWR)
+        self._offset = 0
+        self._partial = b""
+
+    def lines(self, *, is_last: bool) -> list[str]:
+        """Return the new lines. An unfinished line is held back, unless this read is the last."""
+        data = self._partial
+        while chunk := os.pread(self.descriptor, 1 << 16, self._offset):
+            self._offset += len(chunk)
+            data += chunk
+        # Workers append, so they continue at the start. Right after a burst, a line could be lost in between.
+        if self._offset >= FILE_BYTES and data == self._partial:
+            os.ftruncate(self.descriptor, 0)
+            self._offset = 0
+        *lines, self._partial = data.split(b"\n")
+        if is_last and self._partial:
+            lines.append(self._partial)
+        return [line.decode(errors="replace") for line in lines]
+
+
+class WorkerLogs:
+    """Passes each line of the workers in Ray's log folder to `show`, together with the worker's pid."""
+
+    def __init__(self, folder: Path, show: Callable[[str, int], None]) -> None:
+        self._folder = folder
+        self._show = show
+        self._outputs: dict[str, _Output] = {}
+        self._dead: deque[tuple[str, int]] = deque()
+        self._changed_ns = 0
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._follow, name="worker-logs", daemon=True)
+
+    def start(self) -> None:
+        """Poll in a thread until `close`."""
+        self._thread.start()
+
+    def close(self) -> None:
+        """Show the remaining lines, and close the files."""
+        self._closed.set()
+        if self._thread.is_alive():
+            self._thread.join()
+        self.poll(is_last=True)
+
+    def _follow(self) -> None:
+        polls = 0
+        while not self._closed.wait(POLL_S):
+            polls += 1
+            self.poll(scans=not polls % SCAN_POLLS)
+
+    def poll(self, *, scans: bool = False, is_last: bool = False) -> None:
+        """Show the new lines. With `scans`, also close the files of dead workers, and delete the oldest of those."""
+        with contextlib.suppress(OSError):  # the next scan tries again
+            changed_ns = self._folder.stat().st_mtime_ns
+            if scans or is_last or changed_ns != self._changed_ns:
+                self._changed_ns = changed_ns
+                self._open_new()
+        for name, output in list(self._outputs.items()):
+            has_ended = is_last or (scans and not _is_running(output.pid))
+            with contextlib.suppress(OSError):
+                for line in output.lines(is_last=has_ended):
+                    if not line.startswith(_MARKERS):
+                        self._show(line, output.pid)
+            if has_ended:
+                os.close(self._outputs.pop(name).descriptor)
+                if (output.worker, output.pid) not in self._dead:
+                    self._dead.append((output.worker, output.pid))
+        while not is_last and len(self._dead) > KEPT_WORKERS:
+            self._delete(*self._dead.popleft())
+
+    def _open_new(self) -> None:
+        for name in sorted(os.listdir(self._folder)):
+            if name not in self._outputs and (match := _OUTPUT.fullmatch(name)):
+                worker, pid = match["id"], int(match["pid"])
+                if (worker, pid) not in self._dead:
+                    self._outputs[name] = _Output(self._folder / name, worker, pid)
+
+    def _delete(self, worker: str, pid: int) -> None:
+        for path in (*self._folder.glob(f"*worker-{worker}*"), *self._folder.glob(f"*events/event_*_{pid}.log")):
+            with contextlib.suppress(OSError):
+                path.unlink()
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError:  # if permission is denied, the pid now belongs to another user
+        return False
+    return True
