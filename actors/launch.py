@@ -34,6 +34,7 @@ from actors.startup.ray_facts import coordinator_actors
 from actors.startup.ray_output import ray_output
 from actors.startup.run_files import forget_run_file, mark_ending
 from actors.startup.run_record import DEAD_S, delete_record, has_coordinator, read_record
+from actors.storage import output_lock
 from actors.storage.shared_store import open_store
 from actors.storage.store_import import check_imported
 from actors.storage.stored_users import check_stored_users
@@ -67,6 +68,7 @@ __all__ = [
 
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
+"""How long Ray's control service may take to accept a connection, and how long a success is remembered."""
 POLL_S = 0.05
 HEARD_S = 60.0
 """How long to wait for the launch to be cancelled after a signal has interrupted Ray's startup."""
@@ -81,6 +83,7 @@ class Broker:
         self.mqtt_addresses = mqtt_addresses
         """The `host:port` of each connection point that accepts MQTT clients."""
         self.admin = admin
+        self._probe_due_s = 0.0
 
     async def status(self) -> dict[str, Any]:
         """Return the cluster's status document. Raises KittiwakeError while the coordinator is unreachable."""
@@ -94,6 +97,8 @@ class Broker:
         """
         import ray
 
+        if time.monotonic() < self._probe_due_s:
+            return True
         host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
         try:
             async with asyncio.timeout(RAY_ANSWERS_S):
@@ -101,6 +106,7 @@ class Broker:
         except OSError:  # includes TimeoutError
             return False
         writer.close()
+        self._probe_due_s = time.monotonic() + RAY_ANSWERS_S
         return True
 
 
@@ -197,9 +203,7 @@ def join_output(config: Config) -> contextlib.ExitStack:
     """Mark the matched output, if there is any, as in use until the result is closed. Raises OutputError."""
     if config.output.path is None:
         return contextlib.ExitStack()
-    from actors.storage import output_writer  # needs pyarrow
-
-    return output_writer.join_output(config)
+    return output_lock.join_output(config)
 
 
 def _seal_output(config: Config) -> None:

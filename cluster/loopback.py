@@ -1,8 +1,11 @@
-"""Recognise loopback addresses."""
+"""Recognise loopback and wildcard addresses."""
 
 from __future__ import annotations
 
 import ipaddress
+
+EVERYWHERE = ("0.0.0.0", "::", "")
+"""Wildcard hosts, which mean that a server listens on all interfaces."""
 
 
 def is_loopback(host: str) -> bool:

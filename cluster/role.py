@@ -16,7 +16,6 @@ from typing import Protocol
 
 from cluster.access_point import AccessPoint
 from cluster.config import Config
-from cluster.connection_point.machine import ConnectionPoint
 from cluster.exit_point.machine import ExitPoint
 from cluster.messages import (
     ACCESS_POINT,
@@ -75,7 +74,7 @@ class Machine(Protocol):
 
 
 def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"") -> Machine:
-    """Create the state machine for a broker process. The matcher is imported lazily, as it loads the compiled index.
+    """Create the state machine for a broker process. The two large ones are imported only when needed.
 
     Args:
         key: A random HMAC key for a connection point's cache of successful logins.
@@ -85,6 +84,8 @@ def make_machine(peer: Peer, incarnation: int, config: Config, key: bytes = b"")
 
         return Matcher(peer.slot, incarnation, config)
     if peer.layer == CONNECTION_POINT:
+        from cluster.connection_point.machine import ConnectionPoint
+
         return ConnectionPoint(peer.slot, incarnation, config, key)
     kinds: dict[str, type[AccessPoint] | type[ExitPoint]] = {ACCESS_POINT: AccessPoint, EXIT_POINT: ExitPoint}
     return kinds[peer.layer](peer.slot, incarnation, config)

@@ -22,6 +22,7 @@ from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lines
 from actors.logs import Info, announce, logging_to_stderr, report
 from actors.monitoring.machine_loss import loss_risks
+from actors.startup.lean_ray import keep_ray_lean
 from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
 from actors.storage.stored_users import local_users_warning, users_reader
@@ -214,6 +215,7 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
 
     config, begun_s = site.config, time.monotonic()
     check_page(config)
+    keep_ray_lean()
     async with (
         launch(config, fresh=fresh, say=report) as broker,
         web_child(config, report) as page,

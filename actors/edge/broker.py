@@ -178,7 +178,8 @@ async def single_process_broker(
         if fresh:
             delete_sessions(config)
         if config.output.path is not None:
-            from actors.storage.output_writer import join_output, seal_output  # needs pyarrow
+            from actors.storage.output_lock import join_output
+            from actors.storage.output_writer import seal_output  # needs pyarrow
 
             stack.push_async_callback(asyncio.to_thread, seal_output, config, 0.0)
             stack.enter_context(join_output(config))

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from cluster.client.tls import ALPN
 from cluster.config import ListeningPort, MqttListener, TlsFiles
 from cluster.errors import ConfigError
+from cluster.wire.codec import ALPN
 
 WEB = ("http/1.1", "h2", "http/1.0")
 """The ALPN protocols accepted from browsers, in order of preference.

@@ -6,8 +6,7 @@ import asyncio
 from typing import Any, Protocol
 
 from actors.pausable import Pausable
-from cluster.client.tls import ALPN
-from cluster.wire.codec import encode_frame
+from cluster.wire.codec import ALPN, encode_frame
 from cluster.wire.frames import Bye
 from cluster.wire.proxy_header import ProxyHeader
 

@@ -18,7 +18,7 @@ import msgspec
 from cluster.messages import COORDINATOR_PEER, Peer
 
 FILE_NAME = "metrics-targets.json"
-POLL_S = 0.25
+POLL_S = 1.0
 
 log = logging.getLogger("kittiwake")
 

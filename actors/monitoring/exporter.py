@@ -16,6 +16,7 @@ import asyncio
 import concurrent.futures
 import hmac
 import logging
+import selectors
 import socket
 import stat
 import threading
@@ -38,7 +39,6 @@ from cluster.metrics.series import Series
 TOKEN_BYTES = 16
 ANSWER_S = 5.0
 """Timeout for reading the values on the event loop, and for receiving a scraper's request."""
-POLL_S = 0.1
 AT_ONCE = 4
 """Maximum concurrent scrapes. Further requests get status 503."""
 
@@ -109,20 +109,23 @@ class Exporter:
         named = host if everywhere else settings.host
         self.address = f"[{named}]:{bound}" if ":" in named else f"{named}:{bound}"
         """The advertised `host:port`."""
-        self._thread = threading.Thread(
-            target=self._server.serve_forever, kwargs={"poll_interval": POLL_S}, name="metrics", daemon=True
-        )
+        self._open, closing = socket.socketpair()
+        self._thread = threading.Thread(target=self._serve, args=(closing,), name="metrics", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the server in the background, which takes up to POLL_S."""
-        threading.Thread(target=self._end, name="metrics-end", daemon=True).start()
-
-    def _end(self) -> None:
-        self._server.shutdown()
-        self._server.server_close()
+        """Stop the server in the background."""
+        self._open.close()
 
     # On the server's threads ---------------------------------------------------------------------------------------
+
+    def _serve(self, closing: socket.socket) -> None:
+        """Accept requests until `closing` becomes readable. `serve_forever` would wake up regularly to poll a flag."""
+        with self._server, closing, selectors.PollSelector() as selector:
+            selector.register(self._server, selectors.EVENT_READ)
+            selector.register(closing, selectors.EVENT_READ)
+            while all(key.fileobj is not closing for key, _ in selector.select()):
+                self._server.handle_request()
 
     def _app(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         if not self._admits(environ.get("HTTP_AUTHORIZATION", "")):
@@ -230,6 +233,7 @@ def _respond(
 class _Server(ThreadingMixIn, WSGIServer):
     daemon_threads = True
     request_queue_size = 64
+    timeout = 0
 
     def __init__(self, address: tuple[str, int], handler: type[WSGIRequestHandler]) -> None:
         self.address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET

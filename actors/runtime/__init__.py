@@ -1,6 +1,8 @@
 """Runs a state machine on an event loop, and connects it to its peers.
 
 shell           feeds events to the state machine and executes its instructions
+idling          decides when a process is idle, and may tick less often
+main_thread     lets the main thread of an idle Ray worker sleep
 start           opens the ports and files of a slice or the coordinator, and creates its shell
 lanes           the acknowledged links to peers, with reconnection
 following       keeps slices attached to a coordinator that moves

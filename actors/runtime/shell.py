@@ -26,7 +26,9 @@ from typing import Protocol
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.runtime.filter_worker import FilterWorker
+from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
+from actors.runtime.main_thread import main_thread
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
 from actors.runtime.transport import Identity
@@ -34,6 +36,7 @@ from actors.storage.database import Fenced
 from actors.storage.waiting import RETRY_S, StoreWait, must_wait
 from cluster.config import LaneSettings
 from cluster.messages import (
+    COORDINATOR,
     AdoptOutput,
     Again,
     Answer,
@@ -81,6 +84,8 @@ from cluster.output.errors import FencedError
 from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
+AWAKE_S = 0.005
+"""How long before an idle process's next tick Ray's main thread wakes up, to pass on the actor calls that wait."""
 TICK_OVERDUE_NS = 200_000_000
 """The time after which a timer tick counts as overdue.
 
@@ -174,7 +179,12 @@ class Shell:
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self._drain_due = False
         self._drain_began_ns = self._drain_ended_ns = 0
-        self._ticked_ns = self._handled_ns = perf_counter_ns()
+        self._ticked_ns = self._handled_ns = self._input_ns = perf_counter_ns()
+        self.idling: Idling | None = None
+        """How this process ticks while it is idle, or None if it always ticks every TICK_S."""
+        self._idle_ticks = 0  # how many ticks in a row have found the process idle
+        self._is_coordinator = own.layer == COORDINATOR
+        self._serves_clients = client_address is not None
         self._resting = False
         self._waited_ns = 0
         self.is_stopped = False
@@ -268,6 +278,12 @@ class Shell:
                 self.handle(event, began_ns, decoding_ns)
             self._handled_ns = perf_counter_ns()  # a slow reaction to a stall must not count as the next stall
             return
+        if type(event) is not Tick and not (self._is_coordinator and is_routine(event)):
+            self._input_ns = began_ns
+            if self._idle_ticks:
+                self._end_idling()
+                self.handle(event, perf_counter_ns(), decoding_ns)
+                return
         try:
             instructions = self.handler.handle(event)
             if instructions:
@@ -459,21 +475,46 @@ class Shell:
         if not self._postponed and not self.is_stopped:
             self.store_wait.end()
 
-    def _tick(self) -> None:
+    def _end_idling(self) -> None:
+        """Return to the normal tick interval.
+
+        A connection point gets a Tick before the input, because its deadlines count from the last Tick.
+        """
+        assert self._ticker is not None, "only a tick finds the process idle"
+        self._idle_ticks = 0
+        self._ticker.cancel()
+        self._ticker = self._loop.call_later(TICK_S, self._tick)
+        if self._serves_clients:
+            self._advance_clock()
+
+    def _advance_clock(self) -> int:
+        """Pass a Tick to the state machine, and return its time."""
         self._ticked_ns = perf_counter_ns()
         now_ms = time.monotonic_ns() // 1_000_000
         if self.measures is not None and self.measures.due(now_ms):
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
-        self.store_wait.watch()
         self.handle(Tick(now_ms), perf_counter_ns())
-        self.lanes.tick(now_ms)
+        return now_ms
+
+    def _tick(self) -> None:
+        idle_ticks, self._idle_ticks = self._idle_ticks, 0
+        self.store_wait.watch()
+        now_ms = self._advance_clock()
+        if not idle_ticks % TICKS_PER_ACK:
+            self.lanes.tick(now_ms)
         if self._drain_due:
             self._flush()
         else:
             self._drain()
         self.lanes.see_flushed()
-        if not self.is_stopped:
-            self._ticker = self._loop.call_later(TICK_S, self._tick)
+        if self.is_stopped:
+            return
+        tick_s, idling = TICK_S, self.idling
+        if idling is not None and self._ticked_ns - self._input_ns > IDLE_AFTER_NS and not idling.needs_ticks():
+            tick_s, self._idle_ticks = idling.delay_s(time.monotonic()), idle_ticks + 1
+            self._handled_ns += round((tick_s - TICK_S) * 1e9)  # the longer wait is no part of a stall
+            main_thread.sleep(tick_s - AWAKE_S)
+        self._ticker = self._loop.call_later(tick_s, self._tick)
 
     def _flush(self) -> None:
         if self.output is not None:

@@ -1,6 +1,8 @@
 """Starts the coordinator or a broker process (slice): opens its ports, creates its state machine, and connects it.
 
 This module does not use Ray. The caller supplies the supervisor that starts and stops processes.
+
+The code of each layer is imported when a slice of that layer starts, so that the other processes save its memory.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from secrets import token_bytes, token_hex
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.mqtt_listeners import bind_listeners
@@ -19,9 +21,8 @@ from actors.listener.mqtt_socket import WebRules
 from actors.listener.open_files import fit_to_open_files
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
-from actors.runtime.authenticating import Authenticator
-from actors.runtime.confirming import fence_in
 from actors.runtime.following import CoordinatorFollower
+from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
@@ -30,13 +31,10 @@ from actors.runtime.transport import Identity
 from actors.storage.lease import find_coordinator, run_id
 from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
-from cluster.client.address import EVERYWHERE
 from cluster.config import Config, TlsFiles
 from cluster.config.mqtt_limits import mqtt_limits
-from cluster.connection_point.machine import ConnectionPoint
-from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.records import State
-from cluster.loopback import is_loopback
+from cluster.loopback import EVERYWHERE, is_loopback
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR,
@@ -56,8 +54,12 @@ from cluster.messages import (
 )
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
-from cluster.role import Role, make_machine
+from cluster.role import Machine, Role, make_machine
 from cluster.users.secrets import internal_secret, stored_secret
+
+if TYPE_CHECKING:
+    from cluster.connection_point.machine import ConnectionPoint
+    from cluster.coordinator.machine import Coordinator
 
 MQTT_PORT = 1883
 SLOTS = 2047
@@ -138,6 +140,8 @@ async def start_coordinator(
         await shell.stop()
         raise
     shell.handler = clocked
+    if config is not None and may_idle(config):
+        shell.idling = Idling(COORDINATOR_TICK_S, machine.needs_ticks)
     shell.perform(machine.start(token_hex(4), time.time_ns() // 1000))
     return shell, address
 
@@ -203,17 +207,12 @@ async def start_role(
     machine = make_machine(peer, incarnation, config, token_bytes(32))
     measures = Measures(peer.layer, config.metrics.interval_ms)
     measures.busiest = getattr(machine, "busiest", None)
-    if isinstance(machine, ConnectionPoint):
-        measures.answered = machine.answered
-        machine.reloading.fit = fit_to_open_files
-        machine.parts.filter_parsing.has_worker = True
-        machine.parts.gate.identity_listeners = config.identity_listeners
-        machine.parts.gate.internal_secret = stored_secret(internal_secret(secret))
     serves_clients = peer.layer == CONNECTION_POINT
+    point = _prepare_connection_point(machine, measures, config, secret) if serves_clients else None
     tls = config.client_port.tls
 
     def tls_of(key: str = "client_port") -> TlsFiles | None:
-        return machine.reloading.config.ports[key].tls if isinstance(machine, ConnectionPoint) else None
+        return None if point is None else point.reloading.config.ports[key].tls
 
     shell = Shell(
         Identity(peer.layer, peer.slot, incarnation),
@@ -245,6 +244,8 @@ async def start_role(
             shell.companions.append(exporter)
             metrics_address = exporter.address
         if serves_clients:
+            from actors.runtime.authenticating import Authenticator
+
             shell.login_checker = Authenticator(shell.post)
             past_worker = PastWorker(config, shell.post)
             shell.read_past = past_worker.read
@@ -256,7 +257,11 @@ async def start_role(
     join = Join(incarnation, host, lane_port, clients_connect_to, os.getpid(), metrics_address, mqtt_address)
     role = Role(peer, join, machine, config, measures)
     shell.handler = role
+    if may_idle(config):
+        shell.idling = Idling(SLICE_TICK_S, getattr(machine, "needs_ticks", lambda: False))
     if serves_clients and config.store.url is not None:
+        from actors.runtime.confirming import fence_in
+
         fence_in(shell, role, config, incarnation)
     if restored is not None:
         shell.perform(role.handle(restored))
@@ -264,6 +269,18 @@ async def start_role(
     shell.perform([Connect(Member(*COORDINATOR_PEER, any_incarnation, *coordinator))])
     shell.companions.append(CoordinatorFollower(shell, lambda: find_coordinator(config, secret), failed))
     return shell, role, clients_connect_to
+
+
+def _prepare_connection_point(machine: Machine, measures: Measures, config: Config, secret: bytes) -> ConnectionPoint:
+    from cluster.connection_point.machine import ConnectionPoint
+
+    assert isinstance(machine, ConnectionPoint), "only connection points serve clients"
+    measures.answered = machine.answered
+    machine.reloading.fit = fit_to_open_files
+    machine.parts.filter_parsing.has_worker = True
+    machine.parts.gate.identity_listeners = config.identity_listeners
+    machine.parts.gate.internal_secret = stored_secret(internal_secret(secret))
+    return machine
 
 
 def _named_host(bound: str, lane_host: str) -> str:

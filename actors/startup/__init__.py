@@ -2,6 +2,9 @@
 
 obstacles      checks ports, folders and certificates before a start
 local_ray      starts Ray on loopback
+ray_worker     the entry point of that Ray's workers
+lean_ray       keeps Ray from loading unused libraries
+worker_logs    follows the workers' output, and deletes old log files
 interrupting   lets signals interrupt a blocking call
 ray_output     filters Ray's console output
 progress       reports slow steps

@@ -8,7 +8,8 @@ Ray at the tested version. If a name is missing, the start fails instead of cont
                            and usage statistics turned off
     Node.__init__          gives access to the node's processes, to check them and to kill them after a failed start
     Node.start_monitor     the monitor reports to Ray's autoscaler, which a private Ray lacks, and takes 50 MB
-    start_ray_process      the raylet would start two agents of 50 MB each, which Kittiwake does not use
+    start_ray_process      the raylet would start two agents of 50 MB each, which Kittiwake does not use; and workers
+                           start through `ray_worker.py`
     services.get_node      if the raylet dies during startup, Ray would wait 30 s for it and ignore signals
 """
 
@@ -18,6 +19,7 @@ import contextlib
 import importlib
 import logging
 import os
+import re
 import secrets
 import signal
 import threading
@@ -50,6 +52,14 @@ SETTINGS = {
     "RAY_raylet_check_gc_period_milliseconds": "5000",
     "RAY_local_fs_monitor_interval_ms": "5000",
     "RAY_kill_idle_workers_interval_ms": "2000",
+    "RAY_gcs_pull_resource_loads_period_milliseconds": "60000",
+    "RAY_report_worker_backlog_interval_ms": "60000",
+    "RAY_object_manager_timer_freq_ms": "1000",
+    # The control service allocates a buffer for this many requests of each kind.
+    "RAY_gcs_max_active_rpcs_per_handler": "32",
+    # Ray would time each of its callbacks, and add the statistics to every process's log file once a minute.
+    "RAY_event_stats": "0",
+    "RAY_debug_dump_period_milliseconds": "0",
 }
 """Default environment variables for Ray's processes. A Ray version ignores those that it does not know."""
 NODE_S = 30.0
@@ -115,7 +125,7 @@ class LocalRay:
 
         def start_process(command: list[str], kind: str, *arguments: Any, **keywords: Any) -> Any:
             if kind == RAYLET:
-                kept = [word for word in command if word.partition("=")[0] not in WITHOUT_AGENTS]
+                kept = [_with_own_worker(word) for word in command if word.partition("=")[0] not in WITHOUT_AGENTS]
                 command = [*kept, *map("=".join, WITHOUT_AGENTS.items())]
             return ray_start_process(command, kind, *arguments, **keywords)
 
@@ -176,6 +186,13 @@ class LocalRay:
             self._ray.shutdown()
         for pid in self._pids():
             end_tree(pid)
+
+
+def _with_own_worker(option: str) -> str:
+    """Insert `ray_worker.py` into the raylet's option with the workers' command. Other options stay as they are."""
+    if not option.startswith("--python_worker_command="):
+        return option
+    return re.sub(r' ("[^"]*|\S*)default_worker\.py', r" -P -m actors.startup.ray_worker\g<0>", option, count=1)
 
 
 def without_dashboard() -> contextlib.AbstractContextManager[None]:

@@ -11,7 +11,7 @@ from actors.storage.waiting import Retry, once
 from cluster.config import Config
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import ReadOutput
-from cluster.output import adopting
+from cluster.output import adopting, running_lock
 from cluster.output.adopting import Adopted, Compacted
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
 from cluster.output.errors import OutputError
@@ -121,7 +121,7 @@ class LocalOutput:
         self.write_ahead = write_ahead
 
     def join(self) -> ExitStack:
-        return adopting.join(self.write_ahead)
+        return running_lock.join(self.write_ahead)
 
     def take_over(self, slot: int, claim: Claim, settings: TidySettings, retry: Retry) -> OwnedLog:
         with self.join() as locks:

@@ -21,13 +21,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from functools import partial
 
 import pyarrow as pa
 
 from actors.storage.database import Fenced, StoreError
-from actors.storage.locks import UNSUPPORTED
 from actors.storage.output_storage import open_storage
 from actors.storage.waiting import StoreWait, must_wait
 from cluster.clock import SteadyClock
@@ -49,7 +48,6 @@ from cluster.messages import (
     Stored,
 )
 from cluster.output.adopting import left_behind
-from cluster.output.errors import OutputError
 from cluster.output.manifest import STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
 from cluster.output.segments import encode_segment
@@ -84,25 +82,6 @@ def tidy_settings(config: Config) -> TidySettings:
         output.grace_s,
         budget_bytes=output.budget_bytes,
     )
-
-
-def join_output(config: Config) -> ExitStack:
-    """Take the shared lock that marks the output log as in use by a running cluster. Close the result to release it.
-
-    The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
-    lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
-    cannot be taken.
-
-    With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
-    """
-    try:
-        with closing(open_storage(config)) as storage:
-            return storage.join()
-    except OSError as error:
-        reason = error.strerror or str(error)
-        if error.errno in UNSUPPORTED:
-            reason += ": the data directory must be on a file system that has locks"
-        raise OutputError(reason, file=f"output.path {config.output.path}") from error
 
 
 def seal_output(config: Config, wait_s: float) -> None:
@@ -273,8 +252,9 @@ class OutputWriter:
     def _sync_loop(self) -> None:
         reported = 0
         answered: ReadOutput | None = None
+        keep_alive_s = STEP_S if self._has_store else None
         while not self._closing.is_set():
-            self._wake_sync.wait(STEP_S if self._marks_request is answered else MARKS_POLL_S)
+            self._wake_sync.wait(keep_alive_s if self._marks_request is answered else MARKS_POLL_S)
             self._wake_sync.clear()
             wanted, number = self._wanted, self._number
             if wanted > reported:

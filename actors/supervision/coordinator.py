@@ -125,13 +125,13 @@ class CoordinatorActor:
         """Load everything that a takeover needs."""
         for module in ("active_coordinator", *(["autoscaling"] if self._arguments[4] else [])):
             await asyncio.to_thread(importlib.import_module, f"actors.supervision.{module}")
-        prepare_process()
+        prepare_process(carries_data=False)
         self._waits.set()
 
     async def _begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
         from actors.supervision.active_coordinator import ActiveCoordinator
 
-        prepare_process()
+        prepare_process(carries_data=False)
         config, secret, host, own, policy = self._arguments
         self._active = ActiveCoordinator(
             self._settings,

@@ -61,24 +61,26 @@ def actor_options(
     }
 
 
-def prepare_process() -> None:
+def prepare_process(*, carries_data: bool = True) -> None:
     """Restore normal priority, and tune the allocator and garbage collector for low latency."""
     _take_normal_priority()
-    _keep_heap()
     # The data path creates no reference cycles, so garbage collection only adds latency.
     gc.collect()
     gc.freeze()
+    _keep_heap(HEAP_READY_MEGABYTES if carries_data else 0)
     # Keep young collections small enough to take a few milliseconds, even while thousands of clients log in.
     gc.set_threshold(20_000, 100, 20)
 
 
-def _keep_heap() -> None:
+def _keep_heap(ready_megabytes: int) -> None:
     """Make glibc reuse the memory of large frames. Getting 1 MB of new pages from the kernel takes up to 3 ms."""
     if platform.libc_ver()[0] == "glibc":
-        mallopt = ctypes.CDLL(None).mallopt
+        libc = ctypes.CDLL(None)
+        libc.malloc_trim(0)  # return what the imports have freed
+        mallopt = libc.mallopt
         mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES)
         mallopt(_M_TRIM_THRESHOLD, HEAP_KEPT_BYTES)
-        blocks = [b"x" * (1 << 20) for _ in range(HEAP_READY_MEGABYTES)]
+        blocks = [b"x" * (1 << 20) for _ in range(ready_megabytes)]
         del blocks
 
 

@@ -20,7 +20,7 @@ import msgspec
 from actors.logs import start_logging, write_summaries
 from actors.supervision.processes import leave, node_address, prepare_process
 from cluster.config import config_from
-from cluster.messages import EXIT_POINT, MATCHER, Peer
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
 if TYPE_CHECKING:
     from actors.runtime.shell import Shell
@@ -29,6 +29,11 @@ if TYPE_CHECKING:
 def _load_shell() -> None:
     importlib.import_module("actors.runtime.start")
     importlib.import_module("numpy.ma")  # np.unique would import it on first use, stalling for 20 to 50 ms
+
+
+def _load_connection_point() -> None:
+    for module in ("cluster.connection_point.machine", "actors.runtime.authenticating", "actors.runtime.confirming"):
+        importlib.import_module(module)
 
 
 def _load_matcher() -> None:
@@ -51,7 +56,7 @@ class RoleActor:
         self._shell: Shell | None = None
         self._stopped = asyncio.Event()
         self._loading = asyncio.Lock()
-        self._loaders = [(MATCHER, _load_matcher)]
+        self._loaders = [(CONNECTION_POINT, _load_connection_point), (MATCHER, _load_matcher)]
         if writes:
             self._loaders.append((EXIT_POINT, _load_output))
 

@@ -20,12 +20,13 @@ from actors.storage.stored_users import WEB_SECRET, users_reader
 from cluster.client import Client, Connector, connect
 from cluster.client.address import parse_address
 from cluster.client.credentials import Password
-from cluster.client.tls import ALPN, TlsError, refused
+from cluster.client.tls import TlsError, refused
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.loopback import is_loopback
 from cluster.users.names import INTERNAL_USER
 from cluster.users.secrets import internal_secret
+from cluster.wire.codec import ALPN
 from cluster.wire.proxy_header import NO_ADDRESS, is_listed
 
 CONNECT_S = 5.0

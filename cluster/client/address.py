@@ -21,13 +21,11 @@ from weakref import WeakValueDictionary
 
 from cluster.client.tls import Tls, refused
 from cluster.errors import ConfigError
-from cluster.loopback import is_loopback
+from cluster.loopback import EVERYWHERE, is_loopback
 
 SCHEME = "kittiwake://"
 TLS_SCHEME = "kittiwakes://"
 DEFAULT_PORT = 7400
-EVERYWHERE = ("0.0.0.0", "::", "")
-"""Wildcard hosts, which mean that a server listens on all interfaces."""
 REACHED_S = 5.0
 """The timeout for the TCP connection that precedes a TLS handshake."""
 NEXT_ADDRESS_S = 0.25

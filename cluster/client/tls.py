@@ -10,10 +10,9 @@ import ssl
 from weakref import WeakValueDictionary
 
 from cluster.errors import ConfigError
+from cluster.wire.codec import ALPN
 
 FilePath = str | os.PathLike[str]
-ALPN = "kittiwake"
-"""The ALPN protocol name, which stops browsers from being tricked into connecting to this port."""
 _UNKNOWN_AUTHORITY = (18, 19, 20, 21)
 _OTHER_NAME = (62, 64)
 _NOT_STRICT = range(78, 94)

@@ -350,6 +350,10 @@ class ConnectionPoint:
             for frame in frames:
                 self._client_requests.handle(connection, frame)
 
+    def needs_ticks(self) -> bool:
+        """Return whether a late Tick could delay a notification."""
+        return self.parts.folds.has_near_timer() or self.parts.durable_sessions.has_delayed
+
     def gauges(self) -> dict[str, int]:
         """Return the counters and the current gauge values."""
         parts = self.parts

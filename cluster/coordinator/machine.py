@@ -179,6 +179,10 @@ class Coordinator:
         """Whether the cluster is serving, with no scaling, membership change or crash recovery in progress."""
         return self.state is State.SERVING and not self._measures.changing
 
+    def needs_ticks(self) -> bool:
+        """Return whether a late Tick could delay a change of the cluster, or the detection of a silent slice."""
+        return not self.calm or self._watcher.is_timeout_near()
+
     @property
     def machines(self) -> Machines:
         return self._shared.machines

@@ -20,7 +20,7 @@ from cluster.messages import Peer
 STALL_MS = 250
 """The gap between clock ticks above which the coordinator assumes that it was stalled itself.
 
-Ticks are normally 50 ms apart. A stall does not count as missed heartbeats.
+Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall does not count as missed heartbeats.
 """
 
 
@@ -77,6 +77,11 @@ class SliceWatcher:
             self._steps.abort(f"{names}: did not start within {shared.settings.start_timeout_ms} ms")
         self._leavers.disconnect_late()
         self._steps.start_deferred()
+
+    def is_timeout_near(self) -> bool:
+        """Return whether a slice will count as dead within half a second, unless it sends a heartbeat."""
+        shared = self._shared
+        return any(shared.now_ms - record.heard_ms > shared.lost_ms - 500 for record in shared.records.values())
 
     def lane(self, peer: Peer, *, up: bool) -> None:
         """Record that the coordinator's link (lane) to a broker process is up or down."""

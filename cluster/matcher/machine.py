@@ -144,6 +144,10 @@ class Matcher:
         out, self._out = self._out, []
         return out
 
+    def needs_ticks(self) -> bool:
+        """Return whether stale subscriptions remain, of which each Tick removes a few."""
+        return bool(self._leftovers)
+
     def gauges(self) -> dict[str, int]:
         return self.counters | {
             "subscriptions": len(self.table) - len(self._leftovers),

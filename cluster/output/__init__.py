@@ -15,6 +15,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     loss_guard   detects rows that were lost to a power failure or a full disk
     slot_writer  combines all of the above for one exit point slot
     adopting     seals the write-ahead files of slots without an exit point
+    running_lock marks the log as in use by a cluster
     reader       reads the log while it is being written
     evaluate     evaluates filters on Arrow batches
     payloads     converts rows back to publications

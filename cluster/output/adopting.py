@@ -12,46 +12,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
-from contextlib import ExitStack
 from typing import NamedTuple
 
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
 from cluster.output.errors import FencedError, OutputError
-from cluster.output.manifest import FOLDER, STORE_MARKER, Claim, slot_folder, slots_in
+from cluster.output.manifest import STORE_MARKER, Claim, slot_folder, slots_in
+from cluster.output.running_lock import wait_for_lock
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import file_named
 
-RUNNING = f"{FOLDER}/running"
-JOIN_S = 60.0
-"""How long a starting exit point waits for the output log's lock.
-
-Another process may hold the lock while it converts leftover write-ahead files to Parquet.
-"""
-POLL_S = 0.05
-
 
 def left_behind(local: ReadableDisk, slot: int) -> bool:
     return any((parts := file_named(name)) and parts[0] == "wal" for name in local.names(slot_folder(slot)))
-
-
-def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
-    """Take the shared `running` lock, which marks the log as in use by a cluster.
-
-    Raises:
-        OutputError: An external process is still sealing the log after `wait_s`.
-    """
-    held = _await(local, True, wait_s)
-    if held is None:
-        raise OutputError(f"another process is sealing the log, and did not finish within {wait_s:g} s", file=RUNNING)
-    return held
-
-
-def _await(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
-    end = time.monotonic() + wait_s
-    while (held := local.owned(RUNNING, shared=shared)) is None and time.monotonic() < end:
-        time.sleep(POLL_S)
-    return held
 
 
 class Adopted(NamedTuple):
@@ -96,7 +69,7 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
     if not left or disk.size(STORE_MARKER) >= 0:  # the store has imported these files
         return Adopted(0, {})
     try:
-        held = _await(local, False, wait_s)
+        held = wait_for_lock(local, False, wait_s)
         if held is None:
             return Adopted(0, {}, running=True)
         with held:

@@ -4,7 +4,7 @@ The interface is small so that tests can substitute a fake (`tests/properties/di
 operation.
 
 LocalDisk is a local folder. The other implementations are in `remote_disk.py`, `s3.py` and, for PostgreSQL,
-`actors/storage/store_disk.py`.
+`actors/storage/store_disk.py`. They are imported only when needed, so that taking a lock does not load pyarrow.
 """
 
 from __future__ import annotations
@@ -14,14 +14,13 @@ import fcntl
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
-import pyarrow.fs as pafs
-
 from cluster.output.folders import sync_folder
-from cluster.output.remote_disk import RemoteDisk
-from cluster.output.s3 import S3Disk
+
+if TYPE_CHECKING:
+    from cluster.output.remote_disk import RemoteDisk
 
 
 class File(Protocol):
@@ -191,6 +190,8 @@ class LocalDisk:
 
 def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
     """Write a file atomically and durably: write a temporary file, sync it, and rename it."""
+    from cluster.output.s3 import S3Disk
+
     if isinstance(disk, S3Disk):
         disk.upload(f"{folder}/{name}", data)  # an upload is atomic, whereas a rename would copy the object
         return
@@ -222,6 +223,11 @@ def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
     if text.startswith("file://"):
         path = unquote(text.removeprefix("file://"))
         return LocalDisk(path.removeprefix("localhost") if path.startswith("localhost/") else path)
+    import pyarrow.fs as pafs
+
+    from cluster.output.remote_disk import RemoteDisk
+    from cluster.output.s3 import S3Disk
+
     if text.startswith("s3://"):
         return S3Disk(text)
     try:

@@ -17,6 +17,9 @@ from cluster.wire.frames import ClientFrame, Frame, ServerFrame
 
 T = TypeVar("T")
 
+ALPN = "kittiwake"
+"""The ALPN protocol name, which stops browsers from being tricked into connecting to this port."""
+
 _LENGTH = struct.Struct("<I")
 
 _encoder = msgspec.msgpack.Encoder()

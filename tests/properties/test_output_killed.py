@@ -15,12 +15,14 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.storage.output_writer import join_output, seal_output
+from actors.storage.output_lock import join_output
+from actors.storage.output_writer import seal_output
 from cluster.config import Config, OutputSettings
-from cluster.output.adopting import RUNNING, Adopted, compact, join, seal_ended_at
+from cluster.output.adopting import Adopted, compact, seal_ended_at
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.reader import Log, open_log
+from cluster.output.running_lock import RUNNING, join
 from cluster.output.verify import verify
 
 KILLS = 6

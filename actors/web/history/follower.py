@@ -48,6 +48,8 @@ log = logging.getLogger("kittiwake")
 
 FOLDER: Final = "history"
 POLL_S = 1.0
+IDLE_AFTER_S, IDLE_POLLS = 10.0, 4
+"""Once the output has had no new rows for IDLE_AFTER_S, it is polled only every IDLE_POLLS times POLL_S."""
 STEP_ROWS = 50_000
 """Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
@@ -86,6 +88,7 @@ class History:
         self._prepared: Path | None = None
         self._reader = ThreadPoolExecutor(1, "history")
         self._warning = ""
+        self._added_s = time.monotonic()
 
     # Queries -----------------------------------------------------------------------------------------------------
 
@@ -178,7 +181,7 @@ class History:
         """Keep the index up to date until cancelled."""
         while True:
             await self.update()
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_S * (1 if time.monotonic() - self._added_s < IDLE_AFTER_S else IDLE_POLLS))
 
     async def update(self) -> None:
         """Like `catch_up`, but log a failure once instead of raising it."""
@@ -220,6 +223,7 @@ class History:
             first = max(_resume_at(output, slot, positions.get(slot)), there.first)
             offsets = range(first, min(first + STEP_ROWS, there.next))
             if offsets:
+                self._added_s = time.monotonic()
                 await self._add(output, slot, offsets, path, permission)
             more |= offsets.stop < there.next
         return more

@@ -279,6 +279,11 @@ class DurableSessions:
             for durable in self._resident_sessions:
                 self._mqtt_sessions.publish_will_if_due(durable)
 
+    @property
+    def has_delayed(self) -> bool:
+        """Whether a notification waits for its redelivery."""
+        return bool(self._retrying)
+
     def tick(self) -> None:
         self._journal.tick()
         for number, durable in list(self._retrying.items()):

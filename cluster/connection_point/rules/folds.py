@@ -597,6 +597,11 @@ class Folds:
         for session in self._table.sessions.values():
             yield from (folded for folded in session.folds.values() if folded.fold is not None)
 
+    def has_near_timer(self) -> bool:
+        """Return whether a rule's timer or a subscription's lifetime may expire within a second."""
+        soon_us = self._clock.time_us + 1_000_000
+        return self.lifetimes.may_expire(soon_us) or (bool(self._due) and self._due[0][0] <= soon_us - self._grace_us)
+
     def tick(self) -> None:
         self.notices.tick()
         self._follow_wall_clock()

@@ -69,6 +69,9 @@ class Lifetimes:
         self._count -= len(self._by_session.pop(session.key, ()))
         self._compact()
 
+    def may_expire(self, until_us: int) -> bool:
+        return bool(self._heap) and self._heap[0][0] <= until_us
+
     def take_due(self, now_us: int) -> list[Lifetime]:
         """Return the subscription lifetimes that have expired since the last call.
 

@@ -74,7 +74,7 @@ def made() -> Iterator[Callable[..., Exporter]]:
 
     yield make
     for one in exporters:
-        one._end()
+        one.close()
 
 
 def token_file(directory: Path, token: bytes = TOKEN, mode: int = 0o600) -> str:
@@ -237,7 +237,8 @@ def test_after_close_the_port_is_free(made: Callable[..., Exporter]) -> None:
     async def work() -> None:
         exporter = made()
         host, _, port = exporter.address.rpartition(":")
-        await asyncio.to_thread(exporter._end)
+        exporter.close()
+        await asyncio.to_thread(exporter._thread.join)
         with pytest.raises(OSError, match="refused"):
             http.client.HTTPConnection(host, int(port), timeout=5).request("GET", "/metrics")
 

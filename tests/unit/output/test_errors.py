@@ -13,14 +13,15 @@ from pathlib import Path
 import pyarrow.fs as pafs
 import pytest
 
-from actors.storage.output_writer import join_output
+from actors.storage.output_lock import join_output
 from cluster.config import Config, OutputSettings
 from cluster.output import loss_guard
 from cluster.output.adopting import Adopted, adopt, compact
-from cluster.output.disk import File, LocalDisk, RemoteDisk, write_whole
+from cluster.output.disk import File, LocalDisk, write_whole
 from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.manifest import Claim, read_newest, slot_folder
 from cluster.output.reader import log_on
+from cluster.output.remote_disk import RemoteDisk
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings
 from cluster.output.verify import verify

@@ -19,10 +19,11 @@ from fsspec.implementations.memory import MemoryFileSystem
 from actors.cli import main
 from cluster.connection_point.delivery.client_names import NAMES_PER_MESSAGE, ClientNames
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, NameClients, Peer, Send
-from cluster.output.disk import LocalDisk, RemoteDisk, open_disk
+from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.manifest import Claim
 from cluster.output.reader import open_log
+from cluster.output.remote_disk import RemoteDisk
 from cluster.output.rows import Row, Value, attributes_of, table_of
 from cluster.output.schema import SCHEMA, date_of
 from cluster.output.segments import encode_segment

@@ -32,12 +32,12 @@ from pyspark.sql.types import IntegerType
 
 from cluster.errors import SparkError
 from cluster.language.filter import parse
-from cluster.output.adopting import join
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.manifest import Change, Claim, Lost
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
+from cluster.output.running_lock import join
 from cluster.output.slot_log import SlotLog
 from cluster.output.slot_writer import SlotWriter
 from cluster.spark import pruning

@@ -1,0 +1,37 @@
+"""Marks the matched output as in use. For a local folder, this does not load pyarrow, which takes 13 MB."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from actors.storage.locks import UNSUPPORTED
+from cluster.config import Config
+from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
+from cluster.output.running_lock import join
+
+
+def join_output(config: Config) -> ExitStack:
+    """Take the shared lock that marks the output log as in use by a running cluster. Close the result to release it.
+
+    The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
+    lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
+    cannot be taken.
+
+    With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
+    """
+    path = config.output.path
+    assert path is not None, "no output is configured"
+    try:
+        if config.store.url is None and "://" not in path:
+            return join(LocalDisk(config.directory / Path(path).expanduser()))
+        from actors.storage.output_storage import open_storage
+
+        with closing(open_storage(config)) as storage:
+            return storage.join()
+    except OSError as error:
+        reason = error.strerror or str(error)
+        if error.errno in UNSUPPORTED:
+            reason += ": the data directory must be on a file system that has locks"
+        raise OutputError(reason, file=f"output.path {config.output.path}") from error

@@ -1,0 +1,41 @@
+"""The file lock that marks a local output log as in use. A cluster shares it; an outside process that seals owns it.
+
+This module does not need pyarrow.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack
+
+from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
+from cluster.output.manifest import FOLDER
+
+RUNNING = f"{FOLDER}/running"
+JOIN_S = 60.0
+"""How long a starting exit point waits for the output log's lock.
+
+Another process may hold the lock while it converts leftover write-ahead files to Parquet.
+"""
+POLL_S = 0.05
+
+
+def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
+    """Take the shared `running` lock, which marks the log as in use by a cluster.
+
+    Raises:
+        OutputError: An external process is still sealing the log after `wait_s`.
+    """
+    held = wait_for_lock(local, True, wait_s)
+    if held is None:
+        raise OutputError(f"another process is sealing the log, and did not finish within {wait_s:g} s", file=RUNNING)
+    return held
+
+
+def wait_for_lock(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
+    """Take the lock, shared or exclusively, or return None if it is still held by others after `wait_s`."""
+    end = time.monotonic() + wait_s
+    while (held := local.owned(RUNNING, shared=shared)) is None and time.monotonic() < end:
+        time.sleep(POLL_S)
+    return held

@@ -1,0 +1,36 @@
+"""Processes load only the libraries and layers that they use."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from actors.startup.local_ray import _with_own_worker
+
+PROGRAM = """
+import sys
+from actors.startup.lean_ray import keep_ray_lean
+
+keep_ray_lean()
+import actors.runtime.start, actors.storage.output_lock, actors.supervision.roles, requests
+from ray._private import serialization
+
+serialization.serialization_addons.apply(None)
+print(sorted({"urllib3", "pyarrow", "cluster.client", "cluster.connection_point.machine"} & sys.modules.keys()))
+print(requests.Session is sys.modules["requests"].sessions.Session)
+"""
+
+
+def test_a_slice_starts_without_unused_modules_and_can_still_load_them():
+    pytest.importorskip("ray")
+    output = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60, check=True)
+    assert output.stdout == "[]\nTrue\n"
+
+
+@pytest.mark.parametrize("script", ["/lib/default_worker.py", '"/my lib/default_worker.py"'])
+def test_workers_start_through_the_own_entry_point(script):
+    before = '--python_worker_command=python "/my lib/setup_worker.py" -s'
+    assert _with_own_worker(f"{before} {script} --a") == f"{before} -P -m actors.startup.ray_worker {script} --a"
+    assert _with_own_worker(f"--other= {script}") == f"--other= {script}"
