@@ -109,6 +109,8 @@ STALL_NS = 1_000_000_000
 
 Timer ticks are events too, so the process must have been suspended, swapped out or blocked.
 """
+REST_NS_MIN = 1_000_000
+"""Minimum pause between two steps of background work. uvloop would round a shorter one down to none."""
 YIELD_NS_MOST = 10_000_000
 """Maximum extra pause between two steps of background work when the CPU is contended."""
 
@@ -355,7 +357,7 @@ class Shell:
         self._resting = True
         before_ns, self._waited_ns = self._waited_ns, waited_for_core_ns()
         pause_ns = perf_counter_ns() - self._drain_began_ns + min(self._waited_ns - before_ns, YIELD_NS_MOST)
-        self._loop.call_later(pause_ns / 1e9, self._rested)
+        self._loop.call_later(max(pause_ns, REST_NS_MIN) / 1e9, self._rested)
 
     def _rested(self) -> None:
         self._resting = False

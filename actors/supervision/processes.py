@@ -64,6 +64,8 @@ def actor_options(
 def prepare_process(*, carries_data: bool = True) -> None:
     """Restore normal priority, and tune the allocator and garbage collector for low latency."""
     _take_normal_priority()
+    # The event loop needs the GIL back after each system call, and would wait 5 ms for a busy thread every time.
+    sys.setswitchinterval(0.0005)
     # The data path creates no reference cycles, so garbage collection only adds latency.
     gc.collect()
     gc.freeze()

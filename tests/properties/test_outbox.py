@@ -9,6 +9,7 @@ from itertools import accumulate
 from typing import Any
 
 import msgpack
+import msgspec
 import numpy as np
 import pytest
 
@@ -546,3 +547,16 @@ def test_impossible_counts_are_refused() -> None:
     assert outbox.flight.consume(1)
     assert not outbox.flight.consume(0)
     assert outbox.flight.consume(2)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_split_chunk_has_the_same_notifications_and_only_their_runs(seed):
+    rng = random.Random(seed)
+    items = [Item(0, at, tuple(range(rng.randrange(1, 4))), rng.randbytes(rng.randrange(9)), {}) for at in range(12)]
+    runs, run = [(f"publisher {at}", 1, 7) for at in range(4)], [rng.randrange(4) for _ in items]
+    chunk = msgspec.structs.replace(chunk_of(items), runs=runs, run=pack(UINT32, run))
+    count = rng.randrange(1, len(items))
+    for part, span in zip(chunk.split(count), (slice(count), slice(count, None)), strict=True):
+        assert items_of(part) == items_of(chunk)[span]
+        assert [part.runs[at] for at in memoryview(part.run).cast("I")] == [runs[at] for at in run[span]]
+        assert len(part.runs) == len(set(run[span]))

@@ -606,7 +606,9 @@ MUTANTS = {
 def run(seed, mutant=None, schedule=None):
     """Run one seed, with a fixed schedule if one is given. Return the (step, fault) that it has hit, or None."""
     with ExitStack() as stack:
-        stack.enter_context(patch.multiple(replays, CUT_MS=100, CHECKPOINT_MS=300, ROUND_US=8, READ_AHEAD=4))
+        stack.enter_context(
+            patch.multiple(replays, CUT_MS=100, CHECKPOINT_MS=300, ROUND_US=8, PAST_ROUND_US=8, READ_AHEAD=4)
+        )
         stack.enter_context(patch("cluster.connection_point.past.replay.SNAPSHOT_SLACK", 4))
         if mutant is not None:
             stack.enter_context(patch.object(*MUTANTS[mutant]))

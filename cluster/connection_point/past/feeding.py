@@ -24,6 +24,8 @@ from cluster.wire.frames import NotifyPast
 
 DIRECT_COST, QUEUE_COST, RULE_COST = 1, 4, 8
 """The approximate processing time of one notification, in microseconds, for each of the three destinations."""
+STORED_COST_MIN = 4
+"""The least that a stored row counts. Large frames would keep the client busy on a core that live messages need."""
 
 
 class Feeding:
@@ -60,6 +62,7 @@ class Feeding:
         """Deliver notifications from the front of a buffer, up to its next checkpoint. Return the cost in µs."""
         has_rule = replay.number in session.folds
         cost_us = RULE_COST if has_rule else DIRECT_COST if session.durable is None else QUEUE_COST
+        cost_us = cost_us if replay.is_live else max(cost_us, STORED_COST_MIN)
         taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
         chunk = _new_of(replay, taken)
         replay.save(chunk)
@@ -104,8 +107,8 @@ def _take(buffer: Buffer, count: int, size: int) -> Chunk:
             break
         buffer.pop()
         if len(chunk) > count:
-            buffer.put_back(chunk.select(np.arange(count, len(chunk))))
-            chunk = chunk.select(np.arange(count))
+            chunk, rest = chunk.split(count)
+            buffer.put_back(rest)
         chunks.append(chunk)
         count, size = count - len(chunk), size - chunk.size
     return joined(chunks)

@@ -48,7 +48,9 @@ ANSWER_MS = 30_000
 """How long a new subscription waits for the matched output before it is refused."""
 RETRY_MS = 1000
 ROUND_US = 1000
-"""The processing time per round for the past of all subscriptions together, and for the backlog of each."""
+"""The processing time per round for the live backlog of each subscription."""
+PAST_ROUND_US = 500
+"""The processing time per round for the past of all subscriptions together. Live messages wait for it twice."""
 READ_AHEAD = 1024
 """The number of buffered rows below which the next ones are read."""
 INCOMPLETE = "incomplete"
@@ -385,7 +387,7 @@ class Replays:
             for replay in session.subscriptions.replays.values():
                 if replay in self._sessions:
                     self._ready[replay] = None
-        budget_us = ROUND_US if is_rested else 0
+        budget_us = PAST_ROUND_US if is_rested else 0
         for replay in list(self._ready):
             if replay.is_live or budget_us > 0:
                 del self._ready[replay]

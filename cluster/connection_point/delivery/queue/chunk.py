@@ -72,6 +72,24 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
             [self.facts[place] for place in chosen] if self.facts else self.facts,
         )
 
+    def split(self, count: int) -> tuple[Chunk, Chunk]:
+        """Return the first `count` notifications and the others. This is several times faster than `select`."""
+        hits, size = (sum(memoryview(column).cast("I")[:count]) for column in (self.matches, self.lengths))
+        return (
+            self._slice(0, count, self.numbers[: 4 * hits], self.payload[:size]),
+            self._slice(count, len(self), self.numbers[4 * hits :], self.payload[size:]),
+        )
+
+    def _slice(self, first: int, end: int, numbers: bytes, payload: bytes) -> Chunk:
+        runs, part = self.runs, slice(4 * first, 4 * end)
+        run = self.run[part]
+        if len(runs) > 1:
+            former = columns.unpack(UINT32, run)
+            places = {place: new for new, place in enumerate(dict.fromkeys(former))}
+            runs, run = [runs[place] for place in places], columns.pack(UINT32, map(places.__getitem__, former))
+        sequence, facts = self.sequence[8 * first : 8 * end], self.facts[first:end]
+        return Chunk(runs, run, sequence, self.lengths[part], self.matches[part], numbers, payload, facts)
+
     def only(self, live: Column) -> Chunk:
         """Remove the matches of closed subscriptions. `live` is a mask by subscription number."""
         if len(self.numbers) <= 4 * FEW_MATCHES and all(map(live.item, memoryview(self.numbers).cast("I"))):

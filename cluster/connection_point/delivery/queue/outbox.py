@@ -361,8 +361,9 @@ class Outbox(SessionQueue):
             self._remove(entry)
             self.drops.add(chunk, DROP_OLDEST)
         else:
-            self._replace(entry, chunk.select(np.arange(excess, len(chunk))))
-            self.drops.add(chunk.select(np.arange(excess)), DROP_OLDEST)
+            dropped, kept = chunk.split(excess)
+            self._replace(entry, kept)
+            self.drops.add(dropped, DROP_OLDEST)
 
     def keep(self, live: Column) -> None:
         """Remove the queued notifications of closed subscriptions. `live` is a mask by subscription number.
@@ -480,9 +481,7 @@ class Outbox(SessionQueue):
             count = min(len(chunk), credit)
             if size > self._frame_bytes:
                 count = min(count, max(1, self._fitting_frame(chunk)))
-            rest = chunk.select(np.arange(count, len(chunk))) if count < len(chunk) else None
-            if rest is not None:
-                chunk = chunk.select(np.arange(count))
+            chunk, rest = chunk.split(count) if count < len(chunk) else (chunk, None)
             self._leave(entry, rest)
             self.flight.add(len(chunk), chunk.size)
             alone = entry.strictness != _LATEST  # conflated entries are single notifications, so they are merged
