@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import socket
 import sys
@@ -37,6 +38,8 @@ def main() -> None:
     """Serve the page until stdin closes."""
     # The parent also gets Ctrl-C and then closes stdin. Ignore the signal before the slow imports.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    # pyarrow's own allocator keeps a heap for each thread that has read the output: 60 MB more within minutes.
+    os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     import uvloop
 
     uvloop.run(_serve(socket.socket(fileno=int(sys.argv[1]))))
