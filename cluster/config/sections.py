@@ -354,8 +354,8 @@ class OutputSettings(Settings, frozen=True):
     segment_age_s: A segment is committed at this age at the latest.
     compact_below_bytes: Segments of the same day that are smaller than this are merged.
     compact_to_bytes: Target size of a merged segment.
-    retention_age_s: Segments older than this are deleted. null keeps them. After a jump of the system clock, the new
-    time is trusted only after ten minutes.
+    retention_age_s: Segments older than this are deleted, so a row may stay a quarter longer. null keeps them.
+    After a jump of the system clock, the new time is trusted only after ten minutes.
     retention_bytes: When an exit point's segments exceed this size, the oldest are deleted. null keeps them.
     budget_bytes: Like `retention_bytes`, but it takes effect only once the rows that a release before 0.5.0 has written
     have expired, so that an upgrade deletes nothing. The log reports when it is reached.

@@ -35,6 +35,8 @@ Even at 64 KiB per row, such a segment takes at most 1 GiB.
 """
 SWEEP_S = 600.0
 """Interval between searches for segment files that a replaced writer or a failed upload has left behind."""
+SPAN_SHARE = 0.25
+"""The part of the retention age that a merged segment may span, because its rows expire only with the newest one."""
 SPLIT_AT = 4
 """A segment is split if its decoded size exceeds this multiple of `TidySettings.memory_bytes`."""
 
@@ -220,6 +222,7 @@ class Tidying:
     def _group(self, count: int) -> list[Segment]:
         """Return the next segments to merge, a single segment to split, or an empty list."""
         settings = self._settings
+        span_us = math.inf if settings.age_s is None else settings.age_s * 1e6 * SPAN_SHARE
         by_day: dict[str, list[Segment]] = {}
         for each in sorted(self._log.manifest.segments.values(), key=lambda one: (one.first, one.path)):
             if each.memory > SPLIT_AT * settings.memory_bytes and each.path not in self.left:
@@ -231,7 +234,10 @@ class Tidying:
             ahead: list[Segment | None] = [*segments, None]
             for one in ahead:
                 small = one is not None and one.path not in self.left and _Size.of(one).is_small(settings)
-                full = one is not None and size.bytes + one.bytes > settings.to_bytes
+                full = one is not None and (
+                    size.bytes + one.bytes > settings.to_bytes
+                    or (bool(group) and one.time_last_us - group[0].time_first_us > span_us)
+                )
                 if (not small or full) and len(group) >= 2 and (len(group) >= count or not size.is_small(settings)):
                     return group
                 if one is None or not small or full:

@@ -390,3 +390,15 @@ def test_negative_and_large_numbers_are_found_as_duplicates() -> None:
     assert not len(numbers.add(np.array(values, np.int64)))
     assert sorted(numbers.add(np.array(values, np.int64)).tolist()) == values
     assert numbers.missing((1 << 40) - 1, (1 << 40) + 2) == (2, (1 << 40) - 1)
+
+
+def test_merging_does_not_keep_rows_far_beyond_the_retention_age(tmp_path: Path) -> None:
+    disk = LocalDisk(tmp_path)
+    for second in range(0, 200, 10):
+        write_rows(
+            disk, 1, [row(10 + second, {"n": second})._replace(time_accepted_us=int((NOW_S - 200 + second) * 1e6))]
+        )
+    assert tidied(disk, TidySettings(age_s=200, grace_s=0.0)).merged
+    tidying = Tidying(SlotLog(disk, 1, Claim("tidy", 1)), TidySettings(age_s=200, grace_s=0.0))
+    assert tidying.step(NOW_S + 100)
+    assert 100 <= NOW_S - log_on(disk).segments()[0].time_first_us / 1e6 <= 150
