@@ -183,12 +183,15 @@ def test_every_room_is_on_a_floor() -> None:
     assert sorted(one for floor in FLOORS for one in floor) == sorted(rooms())
 
 
-@pytest.mark.parametrize("name", sorted(MODULES))
-def test_a_room_imports_from_lower_floors_alone(name: str) -> None:
+def all_imports() -> list[tuple[str, str]]:
+    """Return each import as (module, target)."""
+    return [(name, target) for name in MODULES for target in imports(name)]
+
+
+def test_a_room_imports_from_lower_floors_alone() -> None:
     level = {one: number for number, floor in enumerate(FLOORS) for one in floor}
-    for target in imports(name):
-        if target in MODULES and room(target) != room(name):
-            assert level[room(target)] < level[room(name)], f"{name} imports {target}, which is not on a lower floor"
+    between = [(name, target) for name, target in all_imports() if target in MODULES and room(target) != room(name)]
+    assert [(name, target) for name, target in between if level[room(target)] >= level[room(name)]] == []
 
 
 def test_the_walk_sees_imports() -> None:
@@ -198,31 +201,22 @@ def test_the_walk_sees_imports() -> None:
     assert len(MODULES) > 50
 
 
-@pytest.mark.parametrize("name", sorted(MODULES))
-def test_imports_point_one_way(name: str) -> None:
-    own = PACKAGES.index(name.split(".")[0])
-    for target in imports(name):
-        top = target.split(".")[0]
-        assert top not in ("tests", "bench"), f"{name} imports {target}"
-        if top in PACKAGES:
-            assert PACKAGES.index(top) <= own, f"{name} imports {target}"
+def test_imports_point_one_way() -> None:
+    order = (*PACKAGES, "tests", "bench")
+    for name, target in all_imports():
+        if (top := target.split(".")[0]) in order:
+            assert order.index(top) <= order.index(name.split(".")[0]), f"{name} imports {target}"
 
 
-@pytest.mark.parametrize("name", sorted(MODULES))
-def test_only_actors_import_ray(name: str) -> None:
-    if not is_part(name, "actors"):
-        assert not [target for target in imports(name) if is_part(target, "ray")]
+def test_only_actors_import_ray() -> None:
+    assert [name for name, target in all_imports() if is_part(target, "ray") and not is_part(name, "actors")] == []
 
 
-@pytest.mark.parametrize("name", sorted(name for name in MODULES if not is_part(name, "actors")))
-def test_what_decides_has_no_clock_socket_or_thread(name: str) -> None:
-    if any(is_part(name, edge) for edge in EDGES):
-        return
-    acting = {target for target in imports(name) if target.split(".")[0] in ACTING}
-    acting -= {target for module, target in ALLOWED if module == name}
-    assert not acting, f"{name} imports {sorted(acting)}"
-    for target in imports(name):
-        assert not any(is_part(target, edge) for edge in EDGES) or name == "cluster", f"{name} imports {target}"
+def test_what_decides_has_no_clock_socket_or_thread() -> None:
+    for name, target in all_imports():
+        if not any(is_part(name, acting) for acting in ("actors", *EDGES)):
+            assert target.split(".")[0] not in ACTING or (name, target) in ALLOWED, f"{name} imports {target}"
+            assert not any(is_part(target, edge) for edge in EDGES) or name == "cluster", f"{name} imports {target}"
 
 
 def test_exceptions_are_used() -> None:
