@@ -70,6 +70,8 @@ class CoordinatorFollower:
     async def _follow(self) -> None:
         was_connected = True
         while not self._shell.is_stopped:
+            if was_connected:
+                await self._shell.active.wait()  # a lost connection is an input, which ends idling
             await asyncio.sleep(LOOKUP_S)
             link = self._shell.lanes.links.get(COORDINATOR_PEER)
             is_connected = link is not None and link.protocol is not None

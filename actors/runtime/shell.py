@@ -185,6 +185,9 @@ class Shell:
         self.idling: Idling | None = None
         """How this process ticks while it is idle, or None if it always ticks every TICK_S."""
         self._idle_ticks = 0  # how many ticks in a row have found the process idle
+        self.active = asyncio.Event()
+        """Set while the process is not idle."""
+        self.active.set()
         self._is_coordinator = own.layer == COORDINATOR
         self._serves_clients = client_address is not None
         self._resting = False
@@ -484,6 +487,7 @@ class Shell:
         """
         assert self._ticker is not None, "only a tick finds the process idle"
         self._idle_ticks = 0
+        self.active.set()
         self._ticker.cancel()
         self._ticker = self._loop.call_later(TICK_S, self._tick)
         if self._serves_clients:
@@ -516,6 +520,9 @@ class Shell:
             tick_s, self._idle_ticks = idling.delay_s(time.monotonic()), idle_ticks + 1
             self._handled_ns += round((tick_s - TICK_S) * 1e9)  # the longer wait is no part of a stall
             main_thread.sleep(tick_s - AWAKE_S)
+            self.active.clear()
+        else:
+            self.active.set()
         self._ticker = self._loop.call_later(tick_s, self._tick)
 
     def _flush(self) -> None:

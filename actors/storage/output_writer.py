@@ -55,6 +55,8 @@ from cluster.output.slot_writer import is_disk_full
 from cluster.output.tidying import TidySettings
 
 STEP_S = 0.2
+REST_S = 1.0
+"""The sealing thread's interval while the write-ahead file of a local log is empty."""
 TIDY_S = 5.0
 """Interval between runs of log compaction and retention.
 
@@ -144,6 +146,7 @@ class OutputWriter:
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
+        self._is_resting = False
         self._wanted = 0
         self._number = 0
         self._gathered: list[AppendOutput] = []
@@ -220,6 +223,8 @@ class OutputWriter:
             return
         self._number = batch[-1].number
         self._full = False
+        if self._is_resting:
+            self._wake_seal.set()
         wanted = [one.number for one in batch if one.sync]
         if wanted:
             self._wanted = wanted[-1]
@@ -269,7 +274,9 @@ class OutputWriter:
 
     def _seal_loop(self) -> None:
         while True:
-            self._wake_seal.wait(STEP_S)
+            self._is_resting = not (self._has_store or self._full or self._cuts or self._writer.open_bytes)
+            self._wake_seal.wait(REST_S if self._is_resting else STEP_S)
+            self._is_resting = False
             self._wake_seal.clear()
             stopping, asked = self._closing.is_set(), self._seal_asked
             try:
