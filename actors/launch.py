@@ -68,7 +68,6 @@ __all__ = [
 
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
-"""How long Ray's control service may take to accept a connection, and how long a success is remembered."""
 POLL_S = 0.05
 HEARD_S = 60.0
 """How long to wait for the launch to be cancelled after a signal has interrupted Ray's startup."""
@@ -83,7 +82,6 @@ class Broker:
         self.mqtt_addresses = mqtt_addresses
         """The `host:port` of each connection point that accepts MQTT clients."""
         self.admin = admin
-        self._probe_due_s = 0.0
 
     async def status(self) -> dict[str, Any]:
         """Return the cluster's status document. Raises KittiwakeError while the coordinator is unreachable."""
@@ -97,8 +95,6 @@ class Broker:
         """
         import ray
 
-        if time.monotonic() < self._probe_due_s:
-            return True
         host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
         try:
             async with asyncio.timeout(RAY_ANSWERS_S):
@@ -106,7 +102,6 @@ class Broker:
         except OSError:  # includes TimeoutError
             return False
         writer.close()
-        self._probe_due_s = time.monotonic() + RAY_ANSWERS_S
         return True
 
 

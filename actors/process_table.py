@@ -43,6 +43,15 @@ def started_at(pid: int) -> int | None:
     return int(fields[19]) if HAS_PROC else calendar.timegm(time.strptime(fields[1]))
 
 
+def exists(pid: int) -> bool:
+    """Return whether this user has a process with this pid. Cheaper than `started_at`, but true for a zombie."""
+    try:
+        os.kill(pid, 0)
+    except OSError:
+        return False
+    return True
+
+
 def command_of(pid: int) -> str:
     """Return a process's command line, or "" if the process has exited."""
     if not HAS_PROC:

@@ -22,6 +22,7 @@ from actors.commands.running import SignalHandlers, run
 from actors.commands.status import loss_lines, lost_members, mqtt_line, page_lines
 from actors.logs import Info, announce, logging_to_stderr, report
 from actors.monitoring.machine_loss import loss_risks
+from actors.process_table import exists
 from actors.startup.lean_ray import keep_ray_lean
 from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
     from actors.launch import Broker
 
 WATCH_S = 1.0
+CALM_WATCHES = 5
+"""While all processes of a local cluster exist, `up` asks for the status only at every so many checks."""
 SILENCE_S = 30.0
 """How long the coordinator may be unreachable, for example during a restart, before `up` stops the cluster."""
 MOVING_S = 180.0
@@ -298,10 +301,13 @@ async def _watch(config: Config, broker: Broker) -> None:
     silence_s = SILENCE_S if config.ray.address is None else MOVING_S
     state = "the store" if config.store.url is not None else config.directory
     heard_s, users_stamp = time.monotonic(), stamp_of(config.users_file)
+    pids: list[int] = []
     while True:
-        await asyncio.sleep(WATCH_S)
+        await _pause(pids)
+        pids = []
         try:
-            lines = incidents.news(await broker.status())
+            status = await broker.status()
+            lines, pids = incidents.news(status), _calm_pids(config, status)
             heard_s = time.monotonic()
         except NotRunning:
             raise
@@ -318,6 +324,22 @@ async def _watch(config: Config, broker: Broker) -> None:
             lines += incidents.once([RAY_IS_GONE.format(directory=state)])
         for line in lines:
             report(line)
+
+
+async def _pause(pids: list[int]) -> None:
+    """Wait until the next status request is due, which is sooner if one of these processes ends or none is given."""
+    for _ in range(CALM_WATCHES):
+        await asyncio.sleep(WATCH_S)
+        if not pids or not all(map(exists, pids)):
+            return
+
+
+def _calm_pids(config: Config, status: dict[str, Any]) -> list[int]:
+    """Return the pids of the coordinator and the slices, or none unless they are all local and in service."""
+    if config.ray.address or config.store.url or status.get("recovery") or lost_members(status):
+        return []
+    pids = [process.get("pid") for process in (status.get("coordinator", {}), *status.get("members", []))]
+    return pids if all(pids) else []
 
 
 def short_path(folder: Path) -> str:

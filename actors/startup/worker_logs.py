@@ -14,6 +14,8 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
+from actors.process_table import exists
+
 POLL_S = 0.5
 SCAN_POLLS = 10
 """Dead workers are looked for at every so many polls. New workers are found at the next poll."""
@@ -89,7 +91,7 @@ class WorkerLogs:
                 self._changed_ns = changed_ns
                 self._open_new()
         for name, output in list(self._outputs.items()):
-            has_ended = is_last or (scans and not _is_running(output.pid))
+            has_ended = is_last or (scans and not exists(output.pid))
             with contextlib.suppress(OSError):
                 for line in output.lines(is_last=has_ended):
                     if not line.startswith(_MARKERS):
@@ -112,11 +114,3 @@ class WorkerLogs:
         for path in (*self._folder.glob(f"*worker-{worker}*"), *self._folder.glob(f"*events/event_*_{pid}.log")):
             with contextlib.suppress(OSError):
                 path.unlink()
-
-
-def _is_running(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except OSError:  # if permission is denied, the pid now belongs to another user
-        return False
-    return True

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
@@ -211,3 +213,18 @@ def test_a_cluster_that_was_there_before_says_what_it_goes_on_with() -> None:
     told = ["lost matcher 0", "recovered matcher 0 in 656 ms"]
     assert incidents.news(document | {"recovered": 2, "recoveries": [back, back]}) == told
     assert incidents.news(document | {"recovered": 4, "recoveries": [back] * 4}) == [*told, *told]
+
+
+@pytest.mark.parametrize(
+    ("pid", "checks"), [(os.getpid(), module.CALM_WATCHES), (1 << 23, 1), (None, 1)], ids=["alive", "ended", "starting"]
+)
+def test_the_status_is_requested_at_the_first_check_after_a_process_has_ended(monkeypatch, pid, checks):
+    slept = []
+
+    async def sleep(seconds):
+        slept.append(seconds)
+
+    monkeypatch.setattr(module, "asyncio", SimpleNamespace(sleep=sleep))
+    status = {"coordinator": {"pid": os.getpid()}, "members": [{"pid": pid}]}
+    asyncio.run(module._pause(module._calm_pids(Config(), status)))
+    assert len(slept) == checks
