@@ -351,8 +351,16 @@ class ConnectionPoint:
                 self._client_requests.handle(connection, frame)
 
     def needs_ticks(self) -> bool:
-        """Return whether a late Tick could delay a notification."""
-        return self.parts.folds.has_near_timer() or self.parts.durable_sessions.has_delayed
+        """Return whether a late Tick could delay a notification, a waiting client, or work that ticks advance."""
+        parts = self.parts
+        return (
+            parts.folds.has_near_timer()
+            or parts.durable_sessions.has_delayed
+            or parts.publication_intake.credit.is_throttling
+            or parts.filter_work.is_throttling
+            or parts.filter_checker.has_waiting
+            or parts.interest.has_backlog
+        )
 
     def gauges(self) -> dict[str, int]:
         """Return the counters and the current gauge values."""

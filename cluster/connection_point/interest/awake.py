@@ -72,6 +72,11 @@ class Awake:
     def is_idle(self) -> bool:
         return not (self._requests or self._waits or self._lost or self._unstamped)
 
+    @property
+    def has_waits(self) -> bool:
+        """Whether sources are being checked for a subscriber. Each tick advances the checks."""
+        return bool(self._waits)
+
     # The subscriber's side ----------------------------------------------------------------------------------------
 
     def request(self, session: Session, frame: AwaitSources) -> None:

@@ -93,6 +93,11 @@ class KnownSources:
         is_running = self._task is not None and self._is_task_urgent
         return bool(is_running or self._urgent or self._new_wishes or (self.wishes and self.wishes.changed))
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether work remains that only ticks advance, such as narrowing answers."""
+        return self._task is not None or bool(self._stale)
+
     def received(self, slot: int, message: SourcesChanged) -> list[KnownSource]:
         """Apply the changes of a connection point's sources. Return the removed ones that may still be silent."""
         removed = [(self._remove((slot, id)), is_silent) for id, is_silent in message.withdrawn.items()]

@@ -129,6 +129,11 @@ class InterestTracker:
         self._awake.lose(self.known.left(slot))
         self._awake.left(slot)
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether work remains of which each tick does a fixed amount."""
+        return self.known.has_backlog or self._awake.has_waits
+
     def tick(self, former_ms: int) -> None:
         elapsed_ms = self._ticks.now_ms - former_ms if former_ms else 0
         is_new_second = self._clock.now_ms % 1000 + elapsed_ms >= 1000

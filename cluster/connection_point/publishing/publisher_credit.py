@@ -145,6 +145,11 @@ class PublisherCredit:
             window_bytes == own.granted_window_bytes and 2 * left >= window and left_bytes >= self._limits.frame_bytes
         )
 
+    @property
+    def is_throttling(self) -> bool:
+        """Whether a session waits for credit."""
+        return bool(self._held)
+
     def due(self, elapsed_ms: int) -> list[Session]:
         """Return the throttled sessions that may publish again, and add `elapsed_ms` to the throttling metric."""
         self._counters["throttled_publish_us"] += 1000 * elapsed_ms * len(self._held)

@@ -89,6 +89,10 @@ class FilterChecker:
         self._asked_ms = self._clock.now_ms
         self._out.append(Send(COORDINATOR_PEER, AskSeen()))
 
+    @property
+    def has_waiting(self) -> bool:
+        return bool(self._waiting)
+
     def tick(self) -> None:
         if self._asked_ms is None:
             self._answer()

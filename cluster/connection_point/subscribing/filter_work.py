@@ -81,6 +81,11 @@ class FilterWork:
             self._waiting.discard(connection.number)
         return waits
 
+    @property
+    def is_throttling(self) -> bool:
+        """Whether a request waits for its user's filter budget."""
+        return bool(self._waiting)
+
     def holds(self, connection: int | None) -> bool:
         return connection in self._waiting
 

@@ -261,3 +261,18 @@ async def test_awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_retur
         async with cluster.connect("lost") as returned:
             assert (await returned.advertise(station=2)).wanted
             await second.awake(10)
+
+
+@conversation
+async def test_a_connection_point_does_not_idle_while_sources_wait_to_be_narrowed(monkeypatch):
+    async with LocalCluster() as cluster, cluster.connect("sensor") as sensor, cluster.connect("map") as viewer:
+        point = cluster._assembly.roles[cluster._assembly.connection_points()[0]].machine
+        subscription = await viewer.subscribe("exists no2")
+        source = await sensor.advertise(no2=float)
+        with monkeypatch.context() as patch:
+            patch.setattr(tracker, "TICK_US", 0)
+            await subscription.close()
+            assert source.wanted
+            assert point.needs_ticks()
+        await asleep(source)
+        assert not point.needs_ticks()

@@ -311,6 +311,7 @@ def test_costly_filters_wait_for_time_to_pass_and_usual_ones_do_not() -> None:
     rounds(edge)
     at_once = sum(refused(edge, client) for client in loud)
     assert at_once < 30, "a quarter of a second of work"
+    assert edge.machine.needs_ticks()
     flood(edge, usual, *(frames.Subscribe(number, number, "a > 1", "block") for number in range(100)))
     rounds(edge)
     edge.confirm_changes()

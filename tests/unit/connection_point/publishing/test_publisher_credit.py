@@ -89,6 +89,19 @@ def test_a_user_that_publishes_all_the_time_is_held_to_its_rate_and_never_cut_of
     assert edge.machine.gauges()["throttled_publish_us"] > 1e6
 
 
+def test_a_throttled_publisher_keeps_the_process_from_idling() -> None:
+    edge = edge_for(publications_per_s=1)
+    publishers = [Publisher(edge)]
+    assert not edge.machine.needs_ticks()
+    run(edge, publishers, 6)
+    publishers[0].hear()
+    publishers[0].publish(1)
+    edge.pass_ms(50)
+    assert edge.machine.needs_ticks()
+    edge.pass_ms(2000)
+    assert not edge.machine.needs_ticks()
+
+
 def test_who_stays_below_its_rate_notices_nothing() -> None:
     edge = edge_for(publications_per_s=100)
     publisher = Publisher(edge)
