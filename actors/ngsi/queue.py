@@ -177,5 +177,5 @@ class Queue(Destination):
                 return await self._sender.post(url, request.body, request.headers, request.method)
         except TimeoutError:
             raise DeliveryError(f"{url.host}:{url.port}: no response within {timeout_s:g} s") from None
-        except (ConfigError, ValueError) as error:  # aiohttp raises ValueError for a request that it cannot send
+        except (ConfigError, ValueError) as error:  # ValueError: a header is invalid
             raise UndeliverableError(str(error)) from error

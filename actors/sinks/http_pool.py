@@ -11,8 +11,10 @@ import base64
 import re
 import socket
 import ssl
+import threading
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import cast
 
 import httptools
@@ -27,6 +29,7 @@ RESPONSE_BYTES = 128 << 10
 """How much of a whole response is read, including its headers."""
 
 _DEFAULT_HEADERS = {"User-Agent": "Kittiwake", "Accept": "*/*", "Accept-Encoding": "identity"}
+_LOADING = threading.Lock()
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
@@ -101,7 +104,7 @@ class HttpPool:
         host, is_tls = url.raw_host or "", url.scheme == "https"
         try:
             if is_tls and self._tls is None:
-                self._tls = await asyncio.to_thread(ssl.create_default_context)
+                self._tls = await asyncio.to_thread(_system_tls)
             _, connection = await asyncio.get_running_loop().create_connection(
                 _Connection,
                 sock=await self._connect(host, url.port or 0),
@@ -111,6 +114,15 @@ class HttpPool:
         except OSError as error:
             raise ConnectionError(f"cannot connect: {error}") from error
         return connection
+
+
+def _system_tls() -> ssl.SSLContext:
+    """Return the context that all pools share, because each copy of the system's CA certificates takes about 1 MB."""
+    with _LOADING:  # `cache` alone would let concurrent first requests load one each
+        return _default_context()
+
+
+_default_context = cache(ssl.create_default_context)
 
 
 def _encode(method: str, url: URL, headers: Mapping[str, str], body: bytes) -> bytes:

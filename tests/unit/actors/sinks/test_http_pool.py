@@ -162,3 +162,14 @@ def test_https_verifies_the_authority_and_the_name(run, tmp_path):
     for host, ca in (("127.0.0.1", authority.file), ("localhost", None)):
         with pytest.raises(DeliveryError, match=r"cannot connect: .*CERTIFICATE_VERIFY_FAILED"):
             run(scenario(host, ca))
+
+
+def test_all_senders_share_one_copy_of_the_system_certificates(tmp_path):
+    async def scenario():
+        async with serving(tls=Authority(tmp_path).server("localhost")) as (_, first, url):
+            senders = [first, WebhookSender(), WebhookSender()]
+            await asyncio.gather(*(one.post(url, b"", {}) for one in senders), return_exceptions=True)
+        return {one._pool._tls for one in senders}
+
+    (context,) = asyncio.run(scenario())
+    assert context.check_hostname
