@@ -22,6 +22,7 @@ import os
 import re
 import secrets
 import signal
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -192,7 +193,8 @@ def _with_own_worker(option: str) -> str:
     """Insert `ray_worker.py` into the raylet's option with the workers' command. Other options stay as they are."""
     if not option.startswith("--python_worker_command="):
         return option
-    return re.sub(r' ("[^"]*|\S*)default_worker\.py', r" -P -m actors.startup.ray_worker\g<0>", option, count=1)
+    own = subprocess.list2cmdline(["-P", str(Path(__file__).with_name("ray_worker.py"))])  # Ray quotes like this
+    return re.sub(r' ("[^"]*|\S*)default_worker\.py', lambda script: f" {own}{script[0]}", option, count=1)
 
 
 def without_dashboard() -> contextlib.AbstractContextManager[None]:

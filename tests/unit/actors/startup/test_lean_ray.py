@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 
 import pytest
 
+from actors.startup import ray_worker
 from actors.startup.local_ray import _with_own_worker
 
 PROGRAM = """
@@ -32,5 +34,14 @@ def test_a_slice_starts_without_unused_modules_and_can_still_load_them():
 @pytest.mark.parametrize("script", ["/lib/default_worker.py", '"/my lib/default_worker.py"'])
 def test_workers_start_through_the_own_entry_point(script):
     before = '--python_worker_command=python "/my lib/setup_worker.py" -s'
-    assert _with_own_worker(f"{before} {script} --a") == f"{before} -P -m actors.startup.ray_worker {script} --a"
+    own = subprocess.list2cmdline([ray_worker.__file__])
+    assert _with_own_worker(f"{before} {script} --a") == f"{before} -P {own} {script} --a"
     assert _with_own_worker(f"--other= {script}") == f"--other= {script}"
+
+
+def test_a_worker_starts_although_only_the_launcher_can_import_kittiwake(tmp_path):
+    script = tmp_path / "default_worker.py"
+    script.write_text("import sys; print(sys.argv[1:], 'requests' in sys.modules)")
+    _, *arguments = shlex.split(_with_own_worker(f"--python_worker_command=python {script} --a"))
+    output = subprocess.run([sys.executable, "-I", "-S", *arguments], capture_output=True, text=True, timeout=60)
+    assert output.stdout == "['--a'] True\n", output.stderr
