@@ -35,15 +35,20 @@ class _Output:
     def __init__(self, path: Path, worker: str, pid: int) -> None:
         self.worker, self.pid = worker, pid
         self.descriptor = os.open(path, os.O_RDWR)
+        self._path = path
         self._offset = 0
         self._partial = b""
+        self.may_be_rotated = False
 
     def lines(self, *, is_last: bool) -> list[str]:
         """Return the new lines. An unfinished line is held back, unless this read is the last."""
-        data = self._partial
-        while chunk := os.pread(self.descriptor, 1 << 16, self._offset):
-            self._offset += len(chunk)
-            data += chunk
+        successor = self._open_successor() if self.may_be_rotated else None
+        self.may_be_rotated = False
+        data = self._partial + self._read()
+        if successor is not None:
+            os.close(self.descriptor)
+            self.descriptor, self._offset = successor, 0
+            data += self._read()
         # Workers append, so they continue at the start. Right after a burst, a line could be lost in between.
         if self._offset >= FILE_BYTES and data == self._partial:
             os.ftruncate(self.descriptor, 0)
@@ -52,6 +57,20 @@ class _Output:
         if is_last and self._partial:
             lines.append(self._partial)
         return [line.decode(errors="replace") for line in lines]
+
+    def _read(self) -> bytes:
+        chunks = []
+        while chunk := os.pread(self.descriptor, 1 << 16, self._offset):
+            self._offset += len(chunk)
+            chunks.append(chunk)
+        return b"".join(chunks)
+
+    def _open_successor(self) -> int | None:
+        """Open the file that has replaced this one, if any. Ray rotates the files if RAY_ROTATION_MAX_BYTES is set."""
+        with contextlib.suppress(FileNotFoundError):
+            if not os.path.samestat(self._path.stat(), os.fstat(self.descriptor)):
+                return os.open(self._path, os.O_RDWR)
+        return None
 
 
 class WorkerLogs:
@@ -105,7 +124,9 @@ class WorkerLogs:
 
     def _open_new(self) -> None:
         for name in sorted(os.listdir(self._folder)):
-            if name not in self._outputs and (match := _OUTPUT.fullmatch(name)):
+            if name in self._outputs:
+                self._outputs[name].may_be_rotated = True
+            elif match := _OUTPUT.fullmatch(name):
                 worker, pid = match["id"], int(match["pid"])
                 if (worker, pid) not in self._dead:
                     self._outputs[name] = _Output(self._folder / name, worker, pid)

@@ -47,6 +47,18 @@ def test_a_long_file_is_emptied_when_its_worker_is_quiet(tmp_path, followed, mon
     assert path.read_bytes() == b"next\n"
 
 
+def test_a_file_is_followed_after_ray_has_rotated_it(tmp_path, followed):
+    logs, lines = followed
+    path = tmp_path / f"worker-ab12-01000000-{os.getpid()}.err"
+    with path.open("ab", buffering=0) as file:
+        logs.poll()
+        file.write(b"before\n")
+    path.rename(f"{path}.1")
+    path.write_bytes(b"after\n")
+    logs.poll(scans=True)
+    assert [line for _, line in lines] == ["before", "after"]
+
+
 def test_only_the_last_dead_workers_keep_their_files_and_none_stays_open(tmp_path, followed, monkeypatch):
     monkeypatch.setattr(module, "KEPT_WORKERS", 2)
     logs, lines = followed
