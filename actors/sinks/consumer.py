@@ -25,6 +25,7 @@ from typing import Literal, Self
 import msgspec
 
 from cluster.client import Client, Notification
+from cluster.client.core.backoff import Backoff
 from cluster.errors import KittiwakeError, SessionError
 
 RETRY_S = (1.0, 300.0)
@@ -139,7 +140,7 @@ class Consumer:
         self._name = name
         self._client = client
         self._destination = destination
-        self._retry_s = retry_s
+        self._retry_s, self._rng = retry_s, random.Random()
         self._lanes: dict[int, deque[Notification]] = {}
         """The unacknowledged notifications of each lane that has a running task."""
         self._written: deque[Notification] = deque()
@@ -236,7 +237,7 @@ class Consumer:
     async def _write(self, lane: int, batch: list[Notification]) -> Mapping[int, str]:
         """Write a batch until the destination accepts or rejects it, and return the rejections by position."""
         progress = self.progress
-        delay_s, deadline_s = self._retry_s[0], time.monotonic() + self._destination.give_up_s
+        backoff, deadline_s = Backoff(*self._retry_s, self._rng), time.monotonic() + self._destination.give_up_s
         while progress.state != "paused":
             try:
                 return await self._destination.write(batch)
@@ -253,7 +254,6 @@ class Consumer:
                 if progress.state == "running":
                     progress.state = "retrying"
                 requested_s = min(error.retry_after_s, RETRY_AFTER_S_MAX)
-                await asyncio.sleep(max(requested_s, delay_s * random.uniform(0.75, 1.0)))
-                delay_s = min(2 * delay_s, self._retry_s[1])
+                await asyncio.sleep(max(requested_s, backoff.next_delay_s(time.monotonic(), "")))
         forever: asyncio.Future[Mapping[int, str]] = asyncio.Future()
         return await forever

@@ -66,7 +66,7 @@ def test_the_delay_doubles_and_follows_retry_after(monkeypatch):
 
     requested, delays = [0, 0, 90, 1e9, *[0] * 7], []
     monkeypatch.setattr(consumer.asyncio, "sleep", sleep)
-    monkeypatch.setattr(consumer.random, "uniform", max)
+    monkeypatch.setattr(consumer.random.Random, "random", lambda _: 1.0)
     asyncio.run(consumer.Consumer("a", None, Failing())._write(0, [notification()]))
     assert delays == [1, 2, 90, 3600, 16, 32, 64, 128, 256, 300, 300]
 
