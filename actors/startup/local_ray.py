@@ -61,6 +61,8 @@ SETTINGS = {
     # Ray would time each of its callbacks, and add the statistics to every process's log file once a minute.
     "RAY_event_stats": "0",
     "RAY_debug_dump_period_milliseconds": "0",
+    # The control service would log its whole state once a minute, which is 2 GB per year.
+    "RAY_event_stats_print_interval_ms": "86400000",
 }
 """Default environment variables for Ray's processes. A Ray version ignores those that it does not know."""
 NODE_S = 30.0
