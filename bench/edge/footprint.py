@@ -7,7 +7,8 @@ warms the caches. Each result is the median of the runs, followed by their range
 
     ready_s     from starting the command until a subscriber has received a reading
     memory_mb   the proportional set size (PSS) of all its processes, after --idle seconds; shared pages count once
-    idle_cpu    the share of one core that these processes use during the last second
+    idle_cpu    the share of one core that these processes use during the last --window seconds; the kernel
+                counts in steps of 10 ms, so a few percent need a window of 20 s or more
 
 The exit status is 1 if a goal is missed.
 """
@@ -34,7 +35,7 @@ GOALS = {"ready_s": 5, "memory_mb": 6}
 CPU_S = 1.0
 
 
-async def measure(command: str, idle_s: float) -> dict[str, float]:
+async def measure(command: str, idle_s: float, window_s: float = CPU_S) -> dict[str, float]:
     sections = {"output": msgspec.to_builtins(LOCAL_OUTPUT), "web": {"port": 0}} if command == "up" else {}
     with tempfile.TemporaryDirectory(prefix="kittiwake-footprint-") as directory:
         began_s = time.monotonic()
@@ -44,7 +45,7 @@ async def measure(command: str, idle_s: float) -> dict[str, float]:
                 await client.publish({"n": 1})
                 await anext(subscription)
                 ready_s = time.monotonic() - began_s
-            window_s = min(idle_s, CPU_S)
+            window_s = min(idle_s, window_s)
             await asyncio.sleep(idle_s - window_s)
             before = {pid: cpu_s(pid) for pid in filter(started_at, process_tree(process.pid))}
             await asyncio.sleep(window_s)
@@ -61,16 +62,17 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="bench.edge footprint", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--runs", type=int, default=3, help="starts of each command")
     parser.add_argument("--idle", type=float, default=8.0, help="seconds until the memory is measured")
+    parser.add_argument("--window", type=float, default=CPU_S, help="seconds over which the CPU time is measured")
     parser.add_argument("--alone", action="store_true", help="measure only the edge")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
-    if options.runs < 1 or options.idle < 0:
-        parser.error("--runs must be positive, and --idle must not be negative")
+    if options.runs < 1 or min(options.idle, options.window) < 0:
+        parser.error("--runs must be positive, and --idle and --window must not be negative")
     asyncio.run(measure("edge", 0))
     results: dict[str, object] = {}
     medians = {}
     for command in ("edge",) if options.alone else ("edge", "up"):
-        runs = [asyncio.run(measure(command, options.idle)) for _ in range(options.runs)]
+        runs = [asyncio.run(measure(command, options.idle, options.window)) for _ in range(options.runs)]
         for name in runs[0]:
             values = [round(run[name], 3) for run in runs]
             medians[command, name] = statistics.median(values)
