@@ -146,7 +146,7 @@ class SessionStore:
                 table: self._database.execute(f"SELECT ifnull(max(used), 0) FROM {table.name}").fetchone()[0]
                 for table in ORDERED
             }
-            self._database.execute("DELETE FROM took WHERE used <= ?", (self._used[TOOK] - TOOK_KEPT,))
+            self._delete_old_publishers(self._used[TOOK])
             # Orphaned by a crash while a subscription was closing, or by an older release without this table.
             self._database.execute(
                 "DELETE FROM fold_records WHERE NOT EXISTS (SELECT 1 FROM subscriptions AS held "
@@ -179,9 +179,14 @@ class SessionStore:
                     self._database.executemany(f"DELETE FROM {table.name} WHERE {where}", rows)
                 for table, rows in changes.rows.items():
                     self._put(table, rows)
+                if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
+                    self._delete_old_publishers(changes.used[TOOK])
             self._added, self._used = [], changes.used
         except (OSError, sqlite3.Error) as error:
             raise StoreError(f"{self._path}: {error}") from error
+
+    def _delete_old_publishers(self, used: int) -> None:
+        self._database.execute("DELETE FROM took WHERE used <= ?", (used - TOOK_KEPT,))
 
     def _put(self, table: Table, rows: list[Row]) -> None:
         """Insert or replace rows. A statement takes many, because `executemany` waits for the GIL after each row."""

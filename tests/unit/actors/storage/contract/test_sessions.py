@@ -136,6 +136,14 @@ def test_a_running_connection_point_does_not_collect_publishers_without_end(prox
     assert saved(proxied).took == [Took("p", n, 1) for n in range(85, 105)]
 
 
+def test_an_open_file_does_not_collect_publishers_without_end(tmp_path, monkeypatch):
+    monkeypatch.setattr(session_store, "TOOK_KEPT", 20)
+    with closing(session_store.SessionFiles(tmp_path, 0, 1024)) as store:
+        for batch in range(15):
+            store.write([Took("p", 7 * batch + n, 1) for n in range(7)])
+        assert 20 <= len(store.read().took) <= 40
+
+
 def test_the_oldest_dead_letters_are_deleted_at_the_limit(config):
     config = replace(config, durable=replace(config.durable, dead_letter_bytes=1024))
     letters = [b"%0127d" % n for n in range(40)]
