@@ -18,4 +18,5 @@ def duration_text(seconds: float) -> str:
         return f"{seconds * 1000:.0f} ms"
     units = (("days", 86_400), ("h", 3600), ("min", 60))
     unit, size = next((one for one in units if seconds >= 2 * one[1]), ("s", 1))
-    return f"{seconds / size:,.1f}".removesuffix(".0") + f" {unit}"
+    count = seconds / size
+    return f"{round(count, 1):g} {unit}" if count < 999.5 else f"{count:,.0f} {unit}"

@@ -869,7 +869,7 @@ def test_sizes_and_durations_for_people() -> None:
         "123 MB",
         "5 TB",
     ]
-    durations = {0: "0 ms", 0.999: "999 ms", 0.9999: "1 s", 61.249: "61.2 s", 9000: "2.5 h", 1e8: "1,157.4 days"}
+    durations = {0: "0 ms", 0.999: "999 ms", 0.9999: "1 s", 61.249: "61.2 s", 9000: "2.5 h", 1e8: "1,157 days"}
     assert {seconds: duration_text(seconds) for seconds in durations} == durations
     assert changes({"matcher": [0]}, {"matcher": [0]}) == "no change"
     assert describe_history([]) == "the view has not changed yet"
