@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 WATCH_S = 1.0
 CALM_WATCHES = 5
-"""While all processes of a local cluster exist, `up` asks for the status only at every so many checks."""
+"""The number of WATCH_S intervals between two status requests, while all processes of a local cluster exist."""
 SILENCE_S = 30.0
 """How long the coordinator may be unreachable, for example during a restart, before `up` stops the cluster."""
 MOVING_S = 180.0
@@ -335,7 +335,7 @@ async def _pause(pids: list[int]) -> None:
 
 
 def _calm_pids(config: Config, status: dict[str, Any]) -> list[int]:
-    """Return the pids of the coordinator and the slices, or none unless they are all local and in service."""
+    """Return the pids of all broker processes. The list is empty if one may be remote, is lost or is recovering."""
     if config.ray.address or config.store.url or status.get("recovery") or lost_members(status):
         return []
     pids = [process.get("pid") for process in (status.get("coordinator", {}), *status.get("members", []))]

@@ -28,7 +28,7 @@ class MainThread:
         signal.signal(_SIGNAL, self._on_signal)
 
     def sleep(self, seconds: float) -> None:
-        """Make the main thread sleep for this long, if that is allowed and it is awake. Returns at once."""
+        """Suspend Ray's main thread without blocking the caller. Has no effect before `allow_sleep` or in a sleep."""
         if self._may_sleep:
             self._until_s = time.monotonic() + seconds
             _thread.interrupt_main(_SIGNAL)

@@ -186,7 +186,7 @@ class Shell:
         """How this process ticks while it is idle, or None if it always ticks every TICK_S."""
         self._idle_ticks = 0  # how many ticks in a row have found the process idle
         self.active = asyncio.Event()
-        """Set while the process is not idle."""
+        """An event that is cleared while the process is idle. Polling tasks wait for it, to save wake-ups."""
         self.active.set()
         self._is_coordinator = own.layer == COORDINATOR
         self._serves_clients = client_address is not None
@@ -494,7 +494,7 @@ class Shell:
             self._advance_clock()
 
     def _advance_clock(self) -> int:
-        """Pass a Tick to the state machine, and return its time."""
+        """Send the state machine a Tick, and return the monotonic time of that Tick in milliseconds."""
         self._ticked_ns = perf_counter_ns()
         now_ms = time.monotonic_ns() // 1_000_000
         if self.measures is not None and self.measures.due(now_ms):

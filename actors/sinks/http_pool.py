@@ -117,7 +117,7 @@ class HttpPool:
 
 
 def _system_tls() -> ssl.SSLContext:
-    """Return the context that all pools share, because each copy of the system's CA certificates takes about 1 MB."""
+    """Return the default TLS context. It is cached, because the system's CA certificates take about 1 MB per copy."""
     with _LOADING:  # `cache` alone would let concurrent first requests load one each
         return _default_context()
 

@@ -12,7 +12,7 @@ _SERIALISERS = "ray.util.serialization_addons"
 
 
 class DeferredModule(ModuleType):
-    """Stands in for a module in `sys.modules`, and imports it when an attribute is first used.
+    """A placeholder in `sys.modules` that imports the real module when an attribute is first used.
 
     `importlib.util.LazyLoader` would import it at the second `import` statement.
     """

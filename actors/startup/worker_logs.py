@@ -18,11 +18,11 @@ from actors.process_table import exists
 
 POLL_S = 0.5
 SCAN_POLLS = 10
-"""Dead workers are looked for at every so many polls. New workers are found at the next poll."""
+"""The number of polls of Ray's log folder between two checks for workers that have exited."""
 KEPT_WORKERS = 20
 """The number of dead workers whose log files are kept for diagnosis."""
 FILE_BYTES = 8 << 20
-"""A worker's output file is emptied once this much of it has been read."""
+"""The size at which a Ray worker's log file is truncated, after all its lines have been forwarded."""
 
 _OUTPUT = re.compile(r"worker-(?P<id>[0-9a-f]+)-.*?(?P<pid>\d+)\.(out|err)")
 _MARKERS = (":job_id:", ":actor_name:", ":task_name:")

@@ -42,7 +42,7 @@ from cluster.connection_point.journal import (
 TOOK_KEPT = 200_000
 """Maximum number of publishers whose last sequence number is stored.
 
-The least recently active ones are deleted when the store is opened, and after every so many updates.
+The least recently active ones are deleted when the store is opened, and again after each TOOK_KEPT updates.
 """
 
 Row = tuple[Any, ...]

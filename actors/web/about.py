@@ -56,7 +56,7 @@ class About:
         return [family for family in known if family]
 
     def document(self, groups: Container[str] | None) -> bytes:
-        """Return the JSON body of `GET /about`, with the limits that `families` returns."""
+        """Return the JSON body of `GET /about`. It omits the group limits that are not in `groups`; None shows all."""
         settings, families = self._settings, self.families(groups)
         return msgspec.json.encode(
             {

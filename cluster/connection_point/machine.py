@@ -351,7 +351,7 @@ class ConnectionPoint:
                 self._client_requests.handle(connection, frame)
 
     def needs_ticks(self) -> bool:
-        """Return whether a late Tick could delay a notification, a waiting client, or work that ticks advance."""
+        """Return whether timers, throttled clients or queued work need the normal tick rate instead of the idle one."""
         parts = self.parts
         return (
             parts.folds.has_near_timer()

@@ -24,7 +24,7 @@ PREFIX = "boot-"
 
 
 class LossGuard:
-    """Makes sure that the manifest records every loss of rows, even if this writer dies first. Raises OSError."""
+    """Records lost rows in the output's manifest, even if the exit point dies first. Methods raise OSError."""
 
     def __init__(self, local: Disk, log: SlotLog) -> None:
         """Record the losses of earlier writers. The rows that were recovered from them must be synced already."""

@@ -34,7 +34,7 @@ def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
 
 
 def wait_for_lock(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
-    """Take the lock, shared or exclusively, or return None if it is still held by others after `wait_s`."""
+    """Acquire the output log's lock in shared or exclusive mode. Return None after a timeout of `wait_s`."""
     end = time.monotonic() + wait_s
     while (held := local.owned(RUNNING, shared=shared)) is None and time.monotonic() < end:
         time.sleep(POLL_S)

@@ -25,7 +25,10 @@ from cluster.wire.frames import NotifyPast
 DIRECT_COST, QUEUE_COST, RULE_COST = 1, 4, 8
 """The approximate processing time of one notification, in microseconds, for each of the three destinations."""
 STORED_COST_MIN = 6
-"""The least that a stored row counts. Large frames would keep the client busy on a core that live messages need."""
+"""The minimum cost of a replayed row, in microseconds, which keeps a replay's frames small.
+
+Decoding a large frame would keep a local client busy on a core that live messages need.
+"""
 
 
 class Feeding:

@@ -50,7 +50,7 @@ RETRY_MS = 1000
 ROUND_US = 1000
 """The processing time per round for the live backlog of each subscription."""
 PAST_ROUND_US = 500
-"""The processing time per round for the past of all subscriptions together. Live messages wait for it twice."""
+"""The processing time per round for all replays together. It is short, because live messages wait meanwhile."""
 READ_AHEAD = 1024
 """The number of buffered rows below which the next ones are read."""
 INCOMPLETE = "incomplete"
@@ -420,7 +420,7 @@ class Replays:
         return cost_us
 
     def _check_permission(self, session: Session, replay: Replay) -> None:
-        """End a subscription that is still reading publications which its user's `past` no longer covers."""
+        """End a replay if it has yet to deliver publications that are older than its user's role now permits."""
         cursor = replay.cursor
         is_reading = replay.end is not None and not cursor.is_caught_up and replay.past.since != NOW
         if is_reading and self._is_running(session, replay):
