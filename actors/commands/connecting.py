@@ -6,7 +6,7 @@ import contextlib
 import getpass
 import os
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,8 +23,8 @@ PASSWORD_VARIABLE = "KITTIWAKE_PASSWORD"
 
 
 @contextlib.asynccontextmanager
-async def connected(options: ClientOptions, *, burst: bool = False) -> AsyncIterator[Client]:
-    """Yield a connected client, prompting for a password if one is needed. `burst` is as in `connect`."""
+async def connected(options: ClientOptions, *, burst: bool = False, **session: Any) -> AsyncIterator[Client]:
+    """Yield a connected client, prompting for a password if one is needed. The keywords are as in `connect`."""
     from cluster.client import connect
 
     password = None  # the client then reads KITTIWAKE_PASSWORD
@@ -34,7 +34,13 @@ async def connected(options: ClientOptions, *, burst: bool = False) -> AsyncIter
     progress.step(f"trying to reach {whole_url(options.url)}")
     try:
         async with connect(
-            options.url, client_id=options.client_id, user=options.user, password=password, ca=options.ca, burst=burst
+            options.url,
+            client_id=options.client_id,
+            user=options.user,
+            password=password,
+            ca=options.ca,
+            burst=burst,
+            **session,
         ) as client:
             progress.done()
             yield client

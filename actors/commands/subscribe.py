@@ -13,15 +13,17 @@ import msgspec
 
 from actors.commands.connecting import connected
 from actors.commands.context import check_names, context_option, filter_in_any_context, follow_context
+from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, Interrupted, show_filter_error
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import ClientOptions, client_options
 from actors.commands.running import run
-from cluster.client.filters import filter_text, has_past
+from cluster.client.filters import filter_text, has_past, without_start
 from cluster.errors import FilterError, KittiwakeError, PolicyError
 from cluster.folding.subscription import read_subscription
 from cluster.language.context import Context, names_in
 from cluster.language.queue_policy import policy_of
+from cluster.wire.frames import PASSIVE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -81,6 +83,19 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
 @click.option(
     "--wake/--no-wake", default=True, show_default=True, help="Whether to wake sleeping sources that can match."
 )
+@click.option(
+    "--durable",
+    is_flag=True,
+    help="Let the broker queue readings while this command is not running. Needs --client-id, which names the session.",
+)
+@click.option(
+    "--expires",
+    type=DurationType(least=1),
+    metavar="DURATION",
+    help="With --durable: how long the session is kept without a connection. Default: the session's previous value, "
+    "or the broker's default (1h).",
+)
+@click.option("--end-session", is_flag=True, help="Delete the durable session of --client-id with its queue, and exit.")
 def sub(
     filters: tuple[str, ...],
     client: ClientOptions,
@@ -91,6 +106,9 @@ def sub(
     wake: bool,
     context: Context,
     context_from: IO[bytes] | None,
+    durable: bool,
+    expires: float | None,
+    end_session: bool,
     **past: Any,
 ) -> None:
     """Print newly published readings as JSON lines: all of them, or those that match any FILTER, once each.
@@ -108,6 +126,10 @@ def sub(
     kittiwake sub 'truck == "T7"' --since 24h
     kittiwake sub 'exists temp then when temp > 8 lasting 10m per truck' --since 7d --before now
     kittiwake sub 'near(lat, lon, $lat, $lon, 500) and no2 > $limit' --context limit=40 --context-from gps.pipe
+    kittiwake sub 'no2 > 40' --durable --client-id lab --expires 1d >> high.jsonl
+
+    With --durable, a reading is acknowledged after its line has been written and flushed. The same command resumes the
+    session. A command with other filters or another policy is refused until --end-session has deleted the session.
 
     A FILTER may have a rule after `then`, which emits selected readings or events instead of every match; see
     docs/reference/rules.md. An event is printed as {"what", "per", "at", "since", "attributes"}.
@@ -117,6 +139,14 @@ def sub(
     zero-based positions of the matching filters. The output of a rule also has "what", "per", "at", "since", "rank" and
     "number".
     """
+    if (durable or end_session) and client.client_id is None:
+        raise click.UsageError("--durable and --end-session need --client-id, which names the session")
+    if expires is not None and not durable:
+        raise click.UsageError("--expires needs --durable")
+    if end_session:
+        run(lambda _: _end_session(client))
+        return
+    session = {"durable": True, "manual_ack": True, "expires": expires} if durable else {}
     filters = filters or ("true",)
     for text in filters:
         try:
@@ -130,6 +160,8 @@ def sub(
         filters = tuple(filter_text(text, past) for text in filters)
     except FilterError as error:
         raise CommandFailure(error.reason) from error
+    if durable and len(set(filters)) < len(filters):
+        raise CommandFailure("with --durable, give each FILTER only once")
     if len(filters) > 1 and any(map(has_past, filters)):
         raise CommandFailure("stored readings are read for one FILTER: combine the filters with `or`")
     try:
@@ -141,7 +173,7 @@ def sub(
     try:
         run(
             lambda _: _subscribe(
-                filters, client, policy, initial, limit, envelope, wake, dropped, context, context_from
+                filters, client, policy, initial, limit, envelope, wake, dropped, context, context_from, session
             )
         )
     except Interrupted:
@@ -175,6 +207,7 @@ async def _subscribe(
     dropped: dict[str, int],
     context: Context,
     context_from: IO[bytes] | None,
+    session: dict[str, Any],
 ) -> None:
     explaining: asyncio.Task[None] | None = None
     following: asyncio.Task[None] | None = None
@@ -182,7 +215,12 @@ async def _subscribe(
     silent = set(range(len(filters)))
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
-    async with connected(options, burst=True) as client:
+    async with connected(options, burst=True, **session) as client:
+        if client.held:
+            _check_same_subscriptions(client, filters, policy if wake else policy + PASSIVE)
+            initial = "none"  # "valid" would open the subscriptions a second time
+        if client.durable:
+            click.echo(f"{'resuming the' if client.resumed else 'new'} durable session {client.client_id}", err=True)
         try:
             if context:
                 await client.set_context(context)
@@ -205,10 +243,38 @@ async def _subscribe(
                     lines = [encode(one.attributes if one.what in READINGS else _event(one)) for one in notifications]
                 # Write in a thread, so that the client still answers pings while stdout is blocked.
                 await asyncio.to_thread(_write, b"\n".join(lines) + b"\n")
+                if client.durable:
+                    await _acknowledge(notifications)
         finally:
             for task in filter(None, (explaining, following)):
                 task.cancel()
             dropped.update(client.dropped)
+
+
+def _check_same_subscriptions(client: Client, filters: Sequence[str], policy: str) -> None:
+    """Raise CommandFailure unless the durable session has exactly these subscriptions, so that all are resumed."""
+    held = [(without_start(text), kept) for text, kept in client._protocol.left_behind.values()]
+    if sorted(held) != sorted((without_start(text), policy) for text in filters):
+        listed = "".join(
+            f"\n  {shlex.quote(text)} --policy {kept.replace(PASSIVE, ' --no-wake')}" for text, kept in held
+        )
+        raise CommandFailure(
+            f"the durable session {client.client_id} has other subscriptions:{listed}\n"
+            "repeat those to resume it, choose another --client-id, or delete it and its queue with --end-session"
+        )
+
+
+async def _acknowledge(notifications: Sequence[Notification]) -> None:
+    # The client logs a lost session, and the stream raises the error that has ended the client.
+    for one in notifications:
+        with contextlib.suppress(KittiwakeError):
+            await one.ack()
+
+
+async def _end_session(options: ClientOptions) -> None:
+    async with connected(options, durable=True) as client:
+        await client.close(end_session=True)
+    click.echo(f"{'deleted the' if client.resumed else 'there is no'} durable session {client.client_id}", err=True)
 
 
 def _has_reader() -> bool:
