@@ -14,18 +14,23 @@ import click
 
 from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
+from actors.commands.failures import CommandFailure, show_filter_error
+from actors.commands.filter_argument import expand_area_files
 from actors.commands.operations import table
 from actors.commands.options import cluster_option, plural
 from actors.storage.database import StoreUnavailable
 from cluster.config import Config, StoreSettings
-from cluster.errors import ConfigError
+from cluster.errors import ConfigError, FilterError
 from cluster.quantities import size_text
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from actors.storage.output_storage import OutputStorage
     from cluster.output.adopting import Adopted
 
 FOLLOW_S = 0.5
+TAIL_ROWS = 10
 
 
 def config_for(place: str | None, config_path: str | None) -> Config:
@@ -86,6 +91,7 @@ def output() -> None:
     \b
     kittiwake output ls
     kittiwake output tail --follow ~/.local/state/kittiwake/local/output
+    kittiwake output tail --filter 'truck == "T7"' --since 24h
     kittiwake output verify --config cluster.yaml
     """
 
@@ -143,20 +149,51 @@ def verify(ctx: click.Context, place: str | None, config_path: str | None) -> No
 @output.command()
 @place_argument
 @cluster_option
-@click.option("-n", "--rows", "count", type=click.IntRange(min=0), default=10, show_default=True, help="Rows to show.")
+@click.option(
+    "-n",
+    "--rows",
+    "count",
+    type=click.IntRange(min=0),
+    help="Rows to show per slot. Default: 10, or with --since all.",
+)
 @click.option("-f", "--follow", is_flag=True, help="Keep printing newly committed rows until interrupted.")
-def tail(place: str | None, config_path: str | None, count: int, follow: bool) -> None:
+@click.option(
+    "--filter",
+    "text",
+    metavar="FILTER",
+    callback=expand_area_files,
+    help="Show only the rows that a subscription with this filter would receive. Rules are not supported.",
+)
+@click.option(
+    "--since",
+    metavar="TIME",
+    help="Show only the rows accepted from this time on: a duration such as 24h, or a time such as "
+    "2025-06-01T08:00Z (UTC without a zone).",
+)
+def tail(
+    place: str | None, config_path: str | None, count: int | None, follow: bool, text: str | None, since: str | None
+) -> None:
     """Print the last rows of each slot as JSON lines. Rows that a stopped cluster left unsealed are sealed first."""
+    from cluster.language import parse
     from cluster.output.reader import log_on
+    from cluster.output.subscribed import Selection
+    from cluster.past import past_of, time_us
 
+    try:
+        filter = None if text is None else parse(text)
+    except FilterError as error:
+        raise CommandFailure(show_filter_error(text or "", error)) from error
+    past = past_of(since)
     with storage_of(config_for(place, config_path)) as storage:
         seal_left(storage)
         log = log_on(storage.disk)
-    upto: dict[int, int] = {}
+    selection = Selection(log, filter, 0 if past is None else time_us(past.since, time.time_ns() // 1000))
+    if count is None and past is None:
+        count = TAIL_ROWS
+    upto = {slot: selection.start_of_last(slot, count) for slot in log.slots()}
     while True:
         for slot, there in log.slots().items():
-            first = upto.get(slot, max(there.first, there.next - count))
-            for line in _lines(log, slot, max(first, there.first), there.next):
+            for line in _lines(selection.rows(slot, max(upto.get(slot, 0), there.first), there.next)):
                 click.echo(line)
             upto[slot] = there.next
         if not follow:
@@ -164,14 +201,12 @@ def tail(place: str | None, config_path: str | None, count: int, follow: bool) -
         sys.stdout.flush()
         time.sleep(FOLLOW_S)
         log.refresh()
-        for slot in log.slots():
-            upto.setdefault(slot, log.slots()[slot].first)
 
 
-def _lines(log: Any, slot: int, first: int, stop: int) -> Iterator[str]:
+def _lines(batches: Iterator[pa.RecordBatch]) -> Iterator[str]:
     from cluster.output.rows import attributes_of
 
-    for rows in log.rows(slot, first, stop):
+    for rows in batches:
         for row in rows.to_pylist():
             shown = {
                 "slot": row["slot"],

@@ -18,6 +18,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     running_lock marks the log as in use by a cluster
     reader       reads the log while it is being written
     evaluate     evaluates filters on Arrow batches
+    subscribed   selects the rows that a subscriber would receive
     payloads     converts rows back to publications
     past         reads the rows of a subscription with `since`
     verify       checks the log's integrity

@@ -11,25 +11,20 @@ from collections.abc import Iterator, Sequence
 from datetime import date
 from typing import Any, NamedTuple
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql.datasource import Filter, InputPartition
 
 from cluster.errors import SparkError
-from cluster.language.filter import Filter as ContentFilter
-from cluster.language.holds import normal_matches
-from cluster.language.normal import conjunctions_naming
 from cluster.output import evaluate
 from cluster.output.disk import open_disk
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
 from cluster.output.reader import Log
-from cluster.output.rows import attributes_of
+from cluster.output.subscribed import subscribed_rows
 from cluster.spark import pruning
 from cluster.spark.options import Options
 from cluster.spark.pruning import DATE
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_PREFIX
 
 BYTES_MIN, BYTES_MAX = 2 * 2**20, 16 * 2**20
 """Bounds on the compressed size of the segments that one Spark task reads."""
@@ -102,33 +97,11 @@ def read_partition(
         try:
             for batch in log.batches(piece.segment, needed, wanted, BATCH_ROWS):
                 if options.filter is not None:
-                    batch = batch.filter(pa.array(_subscribed_rows(options.filter, batch)))
+                    batch = batch.filter(pa.array(subscribed_rows(options.filter, batch)))
                 if batch.num_rows:
                     yield fit(batch, schema, piece.segment.date)
         except OffsetsGoneError as error:
             gone(options, error)
-
-
-def _subscribed_rows(filter: ContentFilter, batch: pa.RecordBatch) -> evaluate.Truth:
-    """Return a mask of the rows that a subscription with this filter would receive.
-
-    A condition's result must match an `or` branch that requires the attribute `condition`. The results of shared rules
-    belong to the subscribers of those rules, and match no filter.
-    """
-
-    def published_by(prefix: str) -> evaluate.Truth:
-        return np.asarray(pc.starts_with(batch.column("publisher"), prefix), np.bool_)
-
-    rows = evaluate.true_rows(filter.tree, batch)
-    asking = conjunctions_naming(filter.normal_form, NAME_ATTRIBUTE)
-    if not asking:
-        return rows & ~published_by(PUBLISHER_PREFIX)
-    rows &= ~published_by(PUBLISHER_PREFIX + SHARED_PREFIX)
-    if len(asking) < len(filter.normal_form):
-        places = np.flatnonzero(rows & published_by(PUBLISHER_PREFIX))
-        results = batch.select(evaluate.COLUMNS).take(places).to_pylist()
-        rows[places] = [normal_matches(asking, attributes_of(result)) for result in results]
-    return rows
 
 
 def fit(batch: pa.RecordBatch, schema: pa.Schema, day: str) -> pa.RecordBatch:

@@ -28,6 +28,7 @@ from cluster.output.rows import Row, Value, attributes_of, table_of
 from cluster.output.schema import SCHEMA, date_of
 from cluster.output.segments import encode_segment
 from cluster.output.slot_writer import SlotWriter
+from cluster.timestamps import iso_text
 from tests.written_rows import write_rows
 
 START_US = 1_499_990_390_000_000
@@ -253,3 +254,28 @@ def test_what_is_not_there_is_an_error_of_one_line(tmp_path: Path) -> None:
         result = kittiwake(*arguments)
         assert result.exit_code == 1
         assert words in result.output + str(result.stderr if result.stderr_bytes else "")
+
+
+def test_tail_selects_by_filter_and_time(tmp_path):
+    rows = [row(number) for number in range(60)]
+    rows[58] = row(58, {"n": 58, "condition": "warm"})._replace(publisher="condition/warm")
+    for first in (0, 20, 40):
+        write_rows(LocalDisk(tmp_path), 0, rows[first : first + 20])
+
+    def shown(*options):
+        result = kittiwake("tail", tmp_path, *options)
+        assert result.exit_code == 0, result.output
+        return [json.loads(line)["attributes"]["n"] for line in result.output.splitlines()]
+
+    since = iso_text(START_US + 35_000_000)
+    assert shown() == list(range(50, 60))
+    assert shown("-n", 0) == shown("--since", "1h") == shown("--filter", "n < 0") == []
+    assert shown("--filter", "n < 30") == list(range(20, 30))
+    assert shown("--filter", "n in (1, 2, 25, 59)", "-n", 3) == [2, 25, 59]
+    assert shown("--filter", "n > 56") == [57, 59]
+    assert shown("--filter", "condition == 'warm' or n == 3") == [3, 58]
+    assert shown("--since", since) == list(range(35, 60))
+    assert shown("--since", since, "--filter", "n < 38", "-n", 5) == [35, 36, 37]
+    for options, words in ((("--filter", "n >"), "^"), (("--since", "yesterday"), "a duration such as 24h")):
+        result = kittiwake("tail", tmp_path, *options)
+        assert (result.exit_code, words in result.output) == (1, True)
