@@ -22,10 +22,9 @@ from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupError, Index
 from actors.backup.databases import copy_databases, databases_in
 from actors.backup.references import OUTPUT_FOLDER, ReferencedFiles
 from actors.storage.ngsi_key import NGSI_KEY
-from actors.storage.store import AUTOSCALER_FILE, store_path
+from actors.storage.store import AUTOSCALER_FILE
 from actors.storage.stored_users import WEB_SECRET
 from cluster.config import USERS_FILE, Config, load_config
-from cluster.coordinator.stored_state import decode_state, encode_state
 from cluster.errors import ConfigError
 from cluster.output.folders import sync_folder
 
@@ -116,22 +115,9 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
         referenced.add_users(users)
     elif config.users is not None:
         notes.append(f"there are no users, although the configuration names {config.users_file}")
-    if store_path(folder) in databases and config.output.path is not None:
-        _move_output(store_path(folder), OUTPUT_FOLDER if with_output else None)
     for path in databases:
         archive.add_file(path.name, path)
     archive.finish(config.name, time, notes)
-
-
-def _move_output(database: Path, path: str | None) -> None:
-    """Record the output's new place in the coordinator's state, or `since` would distrust its older rows."""
-    # Opening a CoordinatorStore would raise the format number, and an older release could then not use the backup.
-    with contextlib.closing(sqlite3.connect(database)) as copy, copy:
-        for (data,) in copy.execute("SELECT data FROM memory").fetchall():
-            state = decode_state(data)
-            if (since := state.stored_since) is not None and since.path != path:
-                state.stored_since = None if path is None else msgspec.structs.replace(since, path=path)
-                copy.execute("UPDATE memory SET data = ?", (encode_state(state),))
 
 
 def _config_text(config: Config, path: Path | None, notes: list[str]) -> bytes:

@@ -5,14 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import sqlite3
+import time
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupError, Index, open_archive
-from actors.backup.references import with_data_directory
+from actors.backup.references import OUTPUT_FOLDER, with_data_directory
 from actors.backup.sessions import rename_sessions
+from actors.storage.store import store_path
 from cluster.config import USERS_FILE
+from cluster.coordinator.stored_state import decode_state, encode_state
+from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
 from cluster.output.folders import sync_folder
+from cluster.output.manifest import Claim, slots_in
 
 STAGING: Final = ".restoring"
 
@@ -29,6 +38,7 @@ def restore_backup(file: Path, directory: Path) -> Index:
         try:
             _extract(archive, staging, directory)
             rename_sessions(staging)
+            _record_gap(staging)
             _check_empty(directory, STAGING)
             directory.chmod(0o700)
             # Users first and the configuration last, so that an interrupted restore cannot start an open broker.
@@ -36,6 +46,8 @@ def restore_backup(file: Path, directory: Path) -> Index:
                 (staging / name).rename(directory / name)
         except OSError as error:
             raise BackupError(f"cannot restore into {directory}: {error.strerror}") from error
+        except (sqlite3.Error, msgspec.DecodeError, OutputError) as error:
+            raise BackupError(f"cannot restore into {directory}: {error}") from error
         finally:
             shutil.rmtree(staging, ignore_errors=True)
             if is_new:
@@ -44,6 +56,25 @@ def restore_backup(file: Path, directory: Path) -> Index:
         sync_folder(directory)
         sync_folder(directory.parent)
         return archive.index
+
+
+def _record_gap(directory: Path) -> None:
+    """Record that the matched output lacks whatever the original cluster accepted after the backup.
+
+    The manifests report the gap to subscriptions that resume. New subscriptions also check `stored_since`, which the
+    coordinator sets again at its next start, so for them the gap lasts until then.
+    """
+    disk = LocalDisk(directory / OUTPUT_FOLDER)
+    for slot in slots_in(disk):
+        from cluster.output.slot_log import SlotLog  # needs pyarrow
+
+        SlotLog(disk, slot, Claim("restore")).record_drop(time.time_ns() // 1000)
+    if store_path(directory).exists():
+        # A CoordinatorStore would raise the format number, which is left to the cluster's start.
+        with contextlib.closing(sqlite3.connect(store_path(directory))) as database, database:
+            for (data,) in database.execute("SELECT data FROM memory").fetchall():
+                if (state := decode_state(data)).note_output(None, 0):
+                    database.execute("UPDATE memory SET data = ?", (encode_state(state),))
 
 
 def _check_empty(directory: Path, *ignored: str) -> None:

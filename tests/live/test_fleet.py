@@ -234,7 +234,9 @@ async def check_restored(fleet, browser, before, since):
     for user, own in OWN.items():
         async with fleet.connect(user) as client:
             wanted = {name: before[name] for name in own if name in BY_SDK}
-            stored = await numbers_by_truck(await client.subscribe("number is number", since=since), wanted)
+            stored = await numbers_by_truck(
+                await client.subscribe("number is number", since=since, partial=True), wanted
+            )
             assert set(stored) <= set(own)
             assert all(stored[name][:last] == list(range(1, last + 1)) for name, last in wanted.items())
             retained = await (await client.subscribe("exists notice", initial="valid")).caught_up()

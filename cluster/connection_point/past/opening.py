@@ -67,7 +67,9 @@ def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
     """Return the end and the cause of the latest gap in the rows that remain to be read, or (0, "")."""
     gaps = [(read.gone_us, "earlier rows have been deleted by retention, or are damaged")]
     if read.lost_us >= cursor.time_us:
-        gaps.append((read.lost_us, "rows may have been lost to a full disk, a power failure or a damaged file"))
+        gaps.append(
+            (read.lost_us, "rows may have been lost to a full disk, a power failure, a damaged file or a restore")
+        )
     end_us, cause = max(gaps)
     return (end_us, cause) if end_us > cursor.missing_us else (0, "")
 
@@ -79,7 +81,10 @@ def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, no
     if stored.time_us <= cursor.time_us:
         return 0, ""
     if not stored.is_creation:
-        return stored.time_us, "the cluster did not store every publication in this output.path earlier"
+        return (
+            stored.time_us,
+            "the cluster did not store every publication in this output.path earlier, or was restored",
+        )
     if 0 < read.oldest_us < stored.time_us:
         return stored.time_us, "earlier rows are from a cluster whose state was discarded"
     return 0, ""

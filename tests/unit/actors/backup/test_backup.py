@@ -10,6 +10,7 @@ import os
 import shutil
 import socket
 import stat
+import time
 import zipfile
 from pathlib import Path
 
@@ -26,9 +27,10 @@ from actors.edge.settings import load_edge_settings
 from actors.storage.store import CoordinatorStore
 from cluster.client import connect
 from cluster.config import load_config
-from cluster.errors import ConnectionLostError
+from cluster.errors import ConnectionLostError, RefusedError
 from cluster.output.disk import LocalDisk
 from cluster.output.verify import verify
+from cluster.timestamps import iso_text
 from tests.edge_broker import write_users
 from tests.unit.commands.test_cli import kittiwake
 from tests.unit.conversation import conversation
@@ -121,7 +123,7 @@ def test_a_backup_under_load_has_everything_that_was_acknowledged(tmp_path, back
                 (latest,) = await (await new.subscribe("exists n and missing condition", initial="valid")).caught_up()
                 assert before <= latest.attributes["n"] <= after
                 await new.publish({"n": -1, "t": 9}, ack="stored")
-                past = await new.subscribe("exists n and missing condition", since="1h")
+                past = await new.subscribe("exists n and missing condition", since="1h", partial=True)
                 for stream in (readings.notifications(), alarms.notifications(), past):
                     found = await numbers_until_end(stream)
                     assert found[: before + 1] == list(range(before + 1))
@@ -326,7 +328,39 @@ async def test_a_restored_condition_reuses_no_number_of_the_original(tmp_path, m
         async with single_process_broker(load_config(tmp_path / "b/broker.yaml")) as broker:
             await survivor.subscribe("exists other")  # confirmed after the first subscription is open again
             await alarms(broker.url, 4, 5)
-            stored = await survivor.subscribe("condition == 'warm'", since="1h")
+            stored = await survivor.subscribe("condition == 'warm'", since="1h", partial=True)
             assert [await numbers_until_end(stored) for _ in range(3)] == [[1], [2, 3], [4, 5]]
             await survivor.close()
     assert not verify(LocalDisk(tmp_path / "b/output")).problems
+
+
+@conversation
+async def test_the_time_between_a_backup_and_the_restart_is_a_gap(tmp_path):
+    file = tmp_path / "a.yaml"
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        file.write_text(
+            f"data_directory: a\nclient_port: {{port: {free.getsockname()[1]}}}\nmetrics: {{enabled: false}}\n"
+            "output: {path: out, all: true}"
+        )
+    async with asyncio.timeout(PATIENCE_S), contextlib.AsyncExitStack() as stack:
+        async with single_process_broker(load_config(file)) as broker:
+            client = await stack.enter_async_context(connect(broker.url, backoff_s=(0.01, 0.01)))
+            await client.publish({"n": 1}, ack="stored")
+            resuming = await client.subscribe("exists n", since="1h")
+            assert len(await resuming.caught_up()) == 1
+            await asyncio.to_thread(make_backup, broker.config, file, tmp_path / "b.zip")
+            await client.publish({"n": 2}, ack="stored")
+        restore_backup(tmp_path / "b.zip", tmp_path / "b")
+        before_start = iso_text(time.time_ns() // 1000)
+        async with single_process_broker(load_config(tmp_path / "b/broker.yaml")) as broker:
+            with pytest.raises(RefusedError, match=r"complete only since .* restore"):
+                await numbers_until_end(resuming)
+            for since in ("1h", before_start):
+                with pytest.raises(RefusedError, match=r"complete only since .* restore") as refusal:
+                    await client.subscribe("exists n", since=since)
+            await client.publish({"n": 3}, ack="stored")
+            complete = await client.subscribe("exists n", since=str(refusal.value).split("since ")[1].split(": ")[0])
+            partial = await client.subscribe("exists n", since="1h", partial=True)
+            assert [one.attributes["n"] for one in await complete.caught_up()] == [3]
+            assert [one.attributes["n"] for one in await partial.caught_up()] == [1, 3]
+            await client.close()

@@ -19,6 +19,7 @@ from actors.storage.session_stores import read_dead_letters
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.connection_point.journal import DeadLetter, SaveSession
+from cluster.errors import RefusedError
 from cluster.users.document import read_users
 from cluster.users.secrets import stored_secret
 from tests.unit.actors.backup.test_backup import login, numbers_until_end
@@ -103,7 +104,10 @@ def test_a_backup_moves_to_a_store_and_back(file, tmp_path, has_bucket, request)
         async with single_process_broker(new) as broker, login(broker, "office", durable=True) as office:
             async with connect(broker.url, user="boss", password="boss") as other:
                 await other.publish({"n": -1}, ack="stored")
-                assert await numbers_until_end(await other.subscribe("exists n", since="1h")) == list(range(20))
+                with pytest.raises(RefusedError, match="restore"):
+                    await other.subscribe("exists n", since="1h")
+                past = await other.subscribe("exists n", since="1h", partial=True)
+                assert await numbers_until_end(past) == list(range(20))
             assert await numbers_until_end(office.notifications()) == list(range(20))
 
     asyncio.run(asyncio.wait_for(fill(), 60))
