@@ -46,9 +46,8 @@ async def check_start(config: Config) -> None:
     """Wait until the cluster can start, or raise ConfigError or KittiwakeError with the reason why it cannot."""
     check_settings(config)
     check_folder(config.directory, "`--directory` or data_directory")
-    output = config.output.path
-    if output is not None and "://" not in output:
-        check_folder(config.directory / Path(output).expanduser(), "output.path")
+    if config.output_folder is not None:
+        check_folder(config.output_folder, "output.path")
     loop = asyncio.get_running_loop()
     seen, since = "", loop.time()
     while True:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 from actors.storage.locks import UNSUPPORTED
 from cluster.config import Config
@@ -21,11 +20,9 @@ def join_output(config: Config) -> ExitStack:
 
     With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
     """
-    path = config.output.path
-    assert path is not None, "no output is configured"
     try:
-        if config.store.url is None and "://" not in path:
-            return join(LocalDisk(config.directory / Path(path).expanduser()))
+        if config.store.url is None and config.output_folder is not None:
+            return join(LocalDisk(config.output_folder))
         from actors.storage.output_storage import open_storage
 
         with closing(open_storage(config)) as storage:

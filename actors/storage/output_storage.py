@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Protocol
 
 from actors.storage.waiting import Retry, once
@@ -89,8 +88,8 @@ def output_location(config: Config) -> str:
     """Return the matched output's absolute path, or its URI with the configured S3 settings as parameters."""
     output = config.output
     assert output.path is not None, "no output is configured"
-    if "://" not in output.path:
-        return str(config.directory / Path(output.path).expanduser())
+    if config.output_folder is not None:
+        return str(config.output_folder)
     if not output.path.startswith("s3://"):
         return output.path
     settings = {"endpoint_override": output.endpoint, "region": output.region}
@@ -104,8 +103,8 @@ def output_places(config: Config) -> tuple[Disk, LocalDisk]:
     """
     path = config.output.path
     assert path is not None, "no output is configured"
-    if "://" not in path:
-        disk = LocalDisk(output_location(config))
+    if config.output_folder is not None:
+        disk = LocalDisk(config.output_folder)
         return disk, disk
     try:
         return open_disk(output_location(config)), LocalDisk(config.directory / "output")

@@ -478,6 +478,12 @@ class Config(Settings, frozen=True):
         return Path(self.data_directory).expanduser()
 
     @property
+    def output_folder(self) -> Path | None:
+        """The folder of the matched output, or None if `output.path` is a URI or is not set."""
+        path = self.output.path
+        return None if path is None or "://" in path else self.directory / Path(path).expanduser()
+
+    @property
     def slice_lost_ms(self) -> int:
         """How long a broker process may be silent before it is replaced."""
         return max(self.timing.role_lost_ms, 0 if self.store.url is None else self.timing.machine_lost_ms)
