@@ -16,6 +16,7 @@ import msgspec
 from cluster.errors import KittiwakeError
 from cluster.messages import Answer, OperatorRequest, Status, StatusRequest
 from cluster.messages.ids import subscription_id
+from cluster.timeouts import time_limit
 from cluster.verdict import judged
 
 POLL_S = 0.05
@@ -122,7 +123,7 @@ class Admin:
         names = {one["node"]: one["name"] for one in machines}
         reported: list[Document] = []
         try:
-            async with asyncio.timeout(timeout_s):
+            async with time_limit(timeout_s):
                 while wait and (draining := [one for one in machines if one["state"] == "draining"]):
                     for one in draining:
                         if one not in reported:
@@ -390,7 +391,7 @@ class Admin:
     async def wait(self, number: int, timeout_s: float | None = None) -> Document:
         """Wait for a scaling operation to finish and return it. If a later one supersedes it, wait for that one."""
         try:
-            async with asyncio.timeout(timeout_s):
+            async with time_limit(timeout_s):
                 while True:
                     operation = await self._operation(number)
                     if operation["state"] == "merged":

@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
-    ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities"),
+    ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts"),
     ("wire", "yaml_lines", "past"),
     ("language",),
     ("folding",),
@@ -81,6 +81,7 @@ ALLOWED = {
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",
     ("cluster.past", "datetime"): "it parses and prints the times that it is given",
+    ("cluster.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",
     ("cluster.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
     ("cluster.folding.spans", "datetime"): "the local calendar of a time that it is given",
     ("cluster.ngsi.syntax", "datetime"): "it parses and prints the dates that it is given",

@@ -24,6 +24,7 @@ from cluster.admin import Admin, Document, Question
 from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Answer, Status
+from cluster.timeouts import time_limit
 from cluster.wire.codec import decode_message, encode_message
 from cluster.wire.lane import Lane
 
@@ -65,13 +66,13 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
         try:
             if config is not None and config.ray.address is not None:
                 with contextlib.suppress(_NotSent):
-                    async with asyncio.timeout(ANSWER_S):
+                    async with time_limit(ANSWER_S):
                         return await _ask(run, request, REACH_S)
                 try:
                     run = await asyncio.to_thread(_relocate, config, run)
                 except StoreError as error:
                     lookup_failure = f"; it may have moved, but the store cannot be asked: {error}"
-            async with asyncio.timeout(ANSWER_S):
+            async with time_limit(ANSWER_S):
                 return await _ask(run, request)
         except (TimeoutError, OSError) as error:
             if run.pid and not is_process(run):
@@ -170,7 +171,7 @@ async def _ask(run: RunFile, request: Question, reach_s: float | None = None) ->
 
     with contextlib.ExitStack() as cleanup:
         try:
-            async with asyncio.timeout(reach_s):
+            async with time_limit(reach_s):
                 cleanup.callback((await LaneSockets(settings).connect(make_protocol, run.host, run.port)).abort)
                 either: list[asyncio.Future[Any]] = [sent, answer]
                 await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)

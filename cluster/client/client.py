@@ -45,6 +45,7 @@ from cluster.client.subscriber import SubscribingClient
 from cluster.client.tls import FilePath, Tls
 from cluster.duration import Duration, seconds_of
 from cluster.errors import ConfigError, ConnectionLostError
+from cluster.timeouts import time_limit
 from cluster.wire.frames import Welcome
 
 Leftover = Literal["keep", "close"]
@@ -414,14 +415,14 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         link = channel.link
         try:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
+                async with time_limit(deadline - loop.time()):
                     await channel.drain()
         finally:
             link = channel.link or link
             connection.stop(error, goodbye=True, end_session=end_session)
         if link is not None:
             try:
-                async with asyncio.timeout_at(max(deadline, loop.time() + FLUSH_TIMEOUT_S)):
+                async with time_limit(max(deadline - loop.time(), FLUSH_TIMEOUT_S)):
                     await asyncio.shield(link.gone)
             except TimeoutError:
                 link.abort()
@@ -447,7 +448,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
             first, supervisor = connection.start()
             timeout_s = self._connect_timeout_s
             try:
-                async with asyncio.timeout(timeout_s):
+                async with time_limit(timeout_s):
                     await asyncio.shield(first)
             except TimeoutError:
                 reason = f"no connection to {self._url} within {timeout_s:g} s: {connection.trouble}"

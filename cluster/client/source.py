@@ -22,6 +22,7 @@ from cluster.client.notices import LOG
 from cluster.client.publisher import Acknowledge, PublishingClient
 from cluster.duration import Duration, seconds_of
 from cluster.errors import KittiwakeError, RefusedError, RejectedError
+from cluster.timeouts import time_limit
 from cluster.wire.frames import LEASE_MS_MAX, Advertise, InterestChanged
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ class Source:
         self._check_open()
         while not self.wanted and (left_s := self._fresh_due_s - _clock()) > 0:
             try:
-                async with asyncio.timeout(None if left_s == math.inf else left_s):
+                async with time_limit(None if left_s == math.inf else left_s):
                     await self._changed.wait()
             except TimeoutError:
                 break

@@ -23,6 +23,7 @@ from cluster.client.filters import THEN, filter_text, has_names, has_past, has_r
 from cluster.duration import Duration, seconds_of
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.past import split_past, with_past
+from cluster.timeouts import time_limit
 from cluster.wire.frames import LEASE_MS_MAX, AwaitSources
 
 if TYPE_CHECKING:
@@ -434,7 +435,7 @@ class Subscription(_Subscribed):
             return  # no source sleeps in an older cluster
         # The broker's timeout comes a second later than this one, and only frees its memory.
         frame = AwaitSources(0, self.id, round(1000 * seconds) + 1000)
-        async with asyncio.timeout(seconds):
+        async with time_limit(seconds):
             await self._channel.call(protocol.requests.await_sources(frame))
 
     async def current(self) -> None:

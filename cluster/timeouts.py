@@ -1,0 +1,22 @@
+"""A timeout that also works during the cleanup of a cancelled task."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+
+@contextlib.asynccontextmanager
+async def time_limit(seconds: float | None) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, which before Python 3.11.3 raises CancelledError in a task that was cancelled earlier."""
+    task = asyncio.current_task()
+    assert task is not None
+    cancellations, limit = task.cancelling(), asyncio.timeout(seconds)
+    try:
+        async with limit:
+            yield
+    except asyncio.CancelledError as error:
+        if limit.expired() and task.cancelling() <= cancellations:
+            raise TimeoutError from error
+        raise
