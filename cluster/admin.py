@@ -325,6 +325,10 @@ class Admin:
         """
         return await self._request("sinks", {"report": report})
 
+    async def _count_failed_logins(self, counts: dict[str, int]) -> None:
+        """Add the logins that an HTTP server has refused, by error code, to the coordinator's metrics."""
+        await self._request("failed_logins", counts)
+
     async def end_sink_sessions(self, kept: Sequence[str]) -> Document:
         """End the durable sessions of all sinks except those with these client ids.
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import secrets
 import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
+from actors.commands.admin_client import open_admin
 from actors.runtime.authenticating import ask_directory
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document
@@ -30,6 +33,8 @@ REFUSAL_S = 1.0
 MAP_CLIENT = "map"
 """The value of `{client}` with which the permissions of the map's visitors are evaluated."""
 POLL_S = 1.0
+REPORT_S = 1.0
+"""Minimum interval between two reports of failed logins to the coordinator."""
 USERS_LAG_S = 5.0
 """Time allowed for a change of the users file to take effect in the cluster."""
 
@@ -54,6 +59,10 @@ class KnownUsers:
         self._reading = asyncio.Lock()
         self._hashing = asyncio.Lock()
         self._pending: list[str] = []
+        self._config = config
+        self._failures: Counter[str] = Counter()
+        """The failed logins that are not reported yet, by error code."""
+        self._reporting: asyncio.Task[None] | None = None
 
     async def gate(self, age_s: float = 0.0) -> Gate:
         """Return the login and permission checker, after reloading the users file if it has changed.
@@ -87,6 +96,7 @@ class KnownUsers:
         if isinstance(outcome, LoginRefused) and not request.user and not request.password:
             return outcome  # many HTTP clients send their credentials only after a first refusal
         if len(self._pending) >= PENDING_MAX or self._pending.count(request.address) >= PENDING_MAX // 4:
+            self._count_failure("too_many")
             return LoginRefused("too_many", "too many logins at once; try again in a few seconds", "")
         refusal_s = time.monotonic() + REFUSAL_S
         self._pending.append(request.address)
@@ -97,6 +107,7 @@ class KnownUsers:
             elif isinstance(outcome, DirectoryCheck):
                 outcome = gate.checked(outcome, await ask_directory(outcome.hook, request), now_ms)
             if isinstance(outcome, LoginRefused):
+                self._count_failure(outcome.code)
                 where = "the HTTP server" if request.listener else "the console"
                 log.warning(
                     "%s refuses %r from %s: %s", where, request.user[:64], request.address, outcome.logged_reason
@@ -105,6 +116,20 @@ class KnownUsers:
         finally:
             self._pending.remove(request.address)
         return outcome
+
+    def _count_failure(self, code: str) -> None:
+        self._failures[code] += 1
+        if self._reporting is None or self._reporting.done():
+            self._reporting = asyncio.create_task(self._report_failures())
+
+    async def _report_failures(self) -> None:
+        """Send the counts to the coordinator, because this process has no metrics endpoint."""
+        while self._failures:
+            failures, self._failures = self._failures, Counter()
+            with contextlib.suppress(KittiwakeError):  # without a coordinator, only the log has them
+                admin = await asyncio.to_thread(open_admin, self._config)
+                await admin._count_failed_logins(failures)
+            await asyncio.sleep(REPORT_S)
 
     def _install(self, document: UsersDocument) -> None:
         self._gate.install(Users(self._gate.version + 1, encode(document)))

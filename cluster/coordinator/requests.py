@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -28,6 +28,8 @@ BUSIEST_MAX = 50
 FORWARDED = ("why", "clients", "usage", "payloads", "trace", "resend", "end_sink_sessions")
 """The commands that the connection points answer."""
 
+Refusal = Literal["login", "expired", "client_id", "too_many", "unavailable"]
+Count = Annotated[int, msgspec.Meta(ge=0)]
 Autoscaler = Callable[[dict[str, Any]], dict[str, Any]]
 """The handler for operator requests to the autoscaler. Raises KittiwakeError."""
 
@@ -88,6 +90,10 @@ class OperatorRequests:
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
+                case "failed_logins":
+                    document = {}
+                    for code, count in msgspec.convert(arguments, dict[Refusal, Count]).items():
+                        self._shared.ledger.counters[f"logins_{'wrong' if code == 'login' else code}"] += count
                 case "configuration":
                     document = self._reloads.answer(request.arguments)
                 case "users":

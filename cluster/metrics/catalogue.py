@@ -375,9 +375,9 @@ STATE = (
     _gauge("sessions", CONNECTION_POINT, "Clients that are logged in."),
     _counter(
         "logins",
-        CONNECTION_POINT,
+        (CONNECTION_POINT, COORDINATOR),
         "Logins by outcome. `client_id`: the id belongs to another user. `unavailable`: the user directory did not "
-        "respond.",
+        "respond. The coordinator counts the failed logins at the web pages, the HTTP API and NGSI.",
         {
             "accepted": "logins_accepted",
             "wrong": "logins_wrong",

@@ -47,8 +47,8 @@ LOGINS = Row(
         ),
         Panel(
             "Failed logins",
-            "Failed logins of SDK and MQTT clients in the last 5 minutes, by outcome. The logs have their "
-            "addresses, and also the failed logins to the web pages and the HTTP APIs.",
+            "Failed logins in the last 5 minutes, by outcome: SDK, MQTT, the web pages, the HTTP API and NGSI. The "
+            "logs have their addresses.",
             (Query(grown("logins_total", by="outcome", of='outcome!="accepted"', window="5m"), "{{outcome}}"),),
             kind="stacked",
         ),

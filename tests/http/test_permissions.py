@@ -8,9 +8,12 @@ import aiomqtt
 import pytest
 
 from cluster.errors import KittiwakeError, RejectedError
+from cluster.messages import COORDINATOR
+from cluster.metrics.series import series_of
 from tests.http.site import api_of, login, set_users
 from tests.ngsi.serving import ngsi_api
 from tests.unit.conversation import conversation
+from tests.waiting import until
 
 ROLES = {
     "boss": {"publish": "all", "receive": "all", "past": "all"},
@@ -143,3 +146,25 @@ async def test_each_user_receives_the_same_by_every_protocol(tmp_path):
         for receive in ways:
             found = await asyncio.gather(*(receive(api, ngsi, user) for user in TABLE))
             assert found == [received for _, received in TABLE.values()], receive.__name__
+
+
+@conversation
+async def test_failed_logins_at_every_http_server_are_in_the_metrics(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.web.users.REPORT_S", 0)
+    set_users(tmp_path, ROLES)
+    wrong = login("boss", "wrong")
+    async with api_of(tmp_path, web={"login": "optional"}) as api, ngsi_api(api.broker.config) as ngsi:
+        await api.get("latest", 401)  # without credentials, which is no failed login
+        await api.request("GET", "latest", 401, headers=wrong)
+        async with api.http.post(
+            "/login", json={"user": "boss", "password": "wrong"}, headers={"Origin": api.url.rstrip("/")}
+        ) as got:
+            assert got.status == 403, await got.text()
+        async with ngsi.session.get(f"{ngsi.url}/v2/entities", headers=wrong) as got:
+            assert got.status == 401
+
+        def counted():
+            series = series_of(COORDINATOR, 0, api.broker.coordinator.gauges(), {})
+            return {one.labels[2]: one.value for one in series if one.value and "logins" in one.metric.name}
+
+        await until(lambda: counted() == {"wrong": 3})
