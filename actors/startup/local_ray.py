@@ -63,6 +63,8 @@ SETTINGS = {
     "RAY_debug_dump_period_milliseconds": "0",
     # The control service would log its whole state once a minute, which is 2 GB per year.
     "RAY_event_stats_print_interval_ms": "86400000",
+    # Ray would log several kilobytes for each process that starts or ends.
+    "RAY_BACKEND_LOG_LEVEL": "warning",
 }
 """Default environment variables for Ray's processes. A Ray version ignores those that it does not know."""
 NODE_S = 30.0

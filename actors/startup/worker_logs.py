@@ -1,4 +1,4 @@
-"""Follows the output of a private Ray instance's workers, and limits the disk space of their log files.
+"""Follows the output of a private Ray instance's workers, and limits the disk space of Ray's log files.
 
 This replaces Ray's log monitor, which is a process of 45 MB and keeps every dead worker's files open. Workers write to
 files rather than to a pipe, so that a blocked terminal cannot stall them.
@@ -22,7 +22,7 @@ SCAN_POLLS = 10
 KEPT_WORKERS = 20
 """The number of dead workers whose log files are kept for diagnosis."""
 FILE_BYTES = 8 << 20
-"""The size at which a Ray worker's log file is truncated, after all its lines have been forwarded."""
+"""The size at which a log file is emptied. A worker's output is forwarded first."""
 
 _OUTPUT = re.compile(r"worker-(?P<id>[0-9a-f]+)-.*?(?P<pid>\d+)\.(out|err)")
 _MARKERS = (":job_id:", ":actor_name:", ":task_name:")
@@ -109,6 +109,8 @@ class WorkerLogs:
             if scans or is_last or changed_ns != self._changed_ns:
                 self._changed_ns = changed_ns
                 self._open_new()
+            if scans:
+                self._empty_long_logs()
         for name, output in list(self._outputs.items()):
             has_ended = is_last or (scans and not exists(output.pid))
             with contextlib.suppress(OSError):
@@ -130,6 +132,12 @@ class WorkerLogs:
                 worker, pid = match["id"], int(match["pid"])
                 if (worker, pid) not in self._dead:
                     self._outputs[name] = _Output(self._folder / name, worker, pid)
+
+    def _empty_long_logs(self) -> None:
+        """Empty Ray's own log files at FILE_BYTES. Ray's processes append to them, so they continue at the start."""
+        for path in self._folder.iterdir():
+            if not _OUTPUT.match(path.name) and path.stat().st_size >= FILE_BYTES and path.is_file():
+                os.truncate(path, 0)
 
     def _delete(self, worker: str, pid: int) -> None:
         for path in (*self._folder.glob(f"*worker-{worker}*"), *self._folder.glob(f"*events/event_*_{pid}.log")):

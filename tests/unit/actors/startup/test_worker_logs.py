@@ -47,6 +47,16 @@ def test_a_long_file_is_emptied_when_its_worker_is_quiet(tmp_path, followed, mon
     assert path.read_bytes() == b"next\n"
 
 
+def test_a_long_log_of_ray_itself_is_emptied(tmp_path, followed, monkeypatch):
+    monkeypatch.setattr(module, "FILE_BYTES", 10)
+    logs, _ = followed
+    (tmp_path / "events").mkdir()
+    (tmp_path / "raylet.out").write_text("a long warning\n")
+    (tmp_path / "gcs_server.out").write_text("short\n")
+    logs.poll(scans=True)
+    assert [(tmp_path / name).read_text() for name in ("raylet.out", "gcs_server.out")] == ["", "short\n"]
+
+
 def test_a_file_is_followed_after_ray_has_rotated_it(tmp_path, followed):
     logs, lines = followed
     path = tmp_path / f"worker-ab12-01000000-{os.getpid()}.err"
