@@ -30,6 +30,8 @@ STORE_MARKER = f"{FOLDER}/store"
 """A file that exists if the log's manifests are copies from a PostgreSQL store. It contains the cluster's name."""
 LINES_MAX = 4096
 """Number of lines after which the manifest rolls to a new file, which keeps it within a few megabytes."""
+LINES_SLACK = 64
+"""A manifest with few segments rolls earlier: once it has this many lines more than twice its segments."""
 
 _NAME = re.compile(r"manifest-(\d{10})-(\d{10})")
 _SLOT = re.compile(r"slot-(\d{5,})")
@@ -187,7 +189,6 @@ class Manifest:
     end: int = 0
     chain: int = 0
     """The CRC of the last line."""
-    removed: list[str] = field(default_factory=list)
 
     def checkpoint(self) -> Checkpoint:
         """Return the current state as the first line of a new manifest."""
@@ -217,7 +218,6 @@ class Manifest:
             assert line.next >= self.next, f"the next offset goes back from {self.next} to {line.next}"
             for path in line.removed:
                 gone = self.segments.pop(path)
-                self.removed.append(path)
                 if line.why == "expire":
                     self.expired += gone.rows
                     self.expired_us = max(self.expired_us, gone.time_last_us)

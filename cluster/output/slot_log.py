@@ -22,6 +22,7 @@ from cluster.output.disk import Disk, write_whole
 from cluster.output.errors import FencedError, OutputError
 from cluster.output.manifest import (
     LINES_MAX,
+    LINES_SLACK,
     STORE_MARKER,
     Change,
     Claim,
@@ -97,7 +98,6 @@ class SlotLog:
         write_whole(self._manifests, self._folder, name, line)
         self._name, self._roll = name, roll
         self.manifest.lines, self.manifest.chain, self.manifest.end = 1, chain, len(line)
-        self.manifest.removed = []
         for old in self._manifests.names(self._folder):
             if manifest_named(old.removeprefix("_")) is not None and old != name:
                 self._manifests.remove(f"{self._folder}/{old}")
@@ -137,7 +137,8 @@ class SlotLog:
             if newest(self._manifests.names(self._folder)) != self._name:
                 raise FencedError(f"the writer of term {self.term} has been replaced in slot {self.slot}")
             path = f"{self._folder}/{self._name}"
-            if self.manifest.lines >= LINES_MAX or self._manifests.size(path) != self.manifest.end:
+            lines_max = min(LINES_MAX, LINES_SLACK + 2 * len(self.manifest.segments))
+            if self.manifest.lines >= lines_max or self._manifests.size(path) != self.manifest.end:
                 self._begin(self._roll + 1)
                 path = f"{self._folder}/{self._name}"
             line, chain = encode_line(change, self.manifest.chain)
