@@ -46,6 +46,7 @@ from cluster.messages import (
     CloseClient,
     Connect,
     CutOutput,
+    DiscardOutputMarks,
     Disconnect,
     Drain,
     Drained,
@@ -433,7 +434,15 @@ class Shell:
                 self.read_past(instruction)
             case Log(text):
                 log.warning("%s: %s", self._own.peer, text)
-            case AppendOutput() | NameOutputClients() | ReadOutput() | SealOutput() | AdoptOutput() | CutOutput():
+            case (
+                AppendOutput()
+                | NameOutputClients()
+                | DiscardOutputMarks()
+                | ReadOutput()
+                | SealOutput()
+                | AdoptOutput()
+                | CutOutput()
+            ):
                 assert self.output is not None, "only exit points write an output"
                 self.output.perform(instruction)
             case Persist():

@@ -35,6 +35,7 @@ from cluster.messages import (
     AdoptOutput,
     AppendOutput,
     CutOutput,
+    DiscardOutputMarks,
     Event,
     Instruction,
     NameOutputClients,
@@ -187,6 +188,8 @@ class OutputWriter:
         match instruction:
             case NameOutputClients(names, ended):
                 self._writer.name_clients(names, ended)
+            case DiscardOutputMarks(publishers):
+                self._writer.discard_marks(publishers)
             case ReadOutput():
                 self._marks_request = instruction
                 self._wake_sync.set()

@@ -23,6 +23,7 @@ from cluster.connection_point.journal import (
     ForgetMarks,
     Recovered,
     RemoveFold,
+    RemovePublisher,
     RemoveSubscription,
     RemoveValid,
     RemoveWithdrawal,
@@ -162,6 +163,8 @@ class Changes:
                 self._put(WITHDRAWALS, _publication(write))
             case RemoveWithdrawal():
                 self._delete(WITHDRAWALS, _publication(write))
+            case RemovePublisher():
+                self._delete(TOOK, (write.publisher, _blob(write.instance)))
             case SaveDeliveries():
                 self._put(DELIVERIES, write[:1], write.deliveries)
             case SaveListening():

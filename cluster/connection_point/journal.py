@@ -147,6 +147,13 @@ class Took(NamedTuple):
     sequence: int
 
 
+class RemovePublisher(NamedTuple):
+    """Delete the sequence number that `Took` has saved, because the publisher instance is finished."""
+
+    publisher: str
+    instance: int
+
+
 class SaveValid(NamedTuple):
     """Insert or replace a retained publication, identified by (publisher, instance, sequence).
 
@@ -211,7 +218,7 @@ OfSession = (
     | DiscardAside
 )
 OfValid = SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal
-Write = OfSession | OfValid | Took | SaveListening | DeadLetter
+Write = OfSession | OfValid | Took | RemovePublisher | SaveListening | DeadLetter
 
 
 class SavedSession(NamedTuple):

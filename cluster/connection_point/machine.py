@@ -279,6 +279,7 @@ class ConnectionPoint:
             parts.durable_sessions.publish_wills()
             parts.publication_intake.credit.drop_idle_budgets()
             parts.filter_work.tidy()
+            parts.finished_publishers.announce(parts.detached_publishers.instances)
             if not self._membership.recovering:
                 parts.resident_sessions.expire_marks(now_ms)
         self._clock.now_ms = now_ms
@@ -331,6 +332,8 @@ class ConnectionPoint:
             del self._table.by_client_id[session.client_id]
         parts.sessions.count()
         parts.publication_intake.disconnected(session)
+        has_will = parts.detached_publishers.has_pending(session.client_id)
+        parts.finished_publishers.disconnected(session, has_will=has_will)
         parts.run_tokens.release(session, everything=True)
         if session.durable is not None:
             parts.durable_sessions.detach(session, session.durable)

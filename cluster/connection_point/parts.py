@@ -31,6 +31,7 @@ from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.connection_point.past.replays import Replays
+from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.records import Connection
@@ -133,10 +134,15 @@ class Parts:
         sessions = self.sessions = Sessions(
             config, clock, membership, table, out, counters, recent, incarnation, publication_intake
         )
-        self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake)
+        finished = self.finished_publishers = FinishedPublishers(
+            clock, membership, out, publication_intake.outcomes, validity.store
+        )
+        self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake, finished)
         if config.valid.forwarded:
             validity.report_withdrawal = self.detached_publishers.report_withdrawal
-        mqtt_sessions = self.mqtt_sessions = MqttSessions(clock, table, out, gate, journal, self.detached_publishers)
+        mqtt_sessions = self.mqtt_sessions = MqttSessions(
+            clock, table, out, gate, journal, self.detached_publishers, finished
+        )
         durable_sessions = self.durable_sessions = DurableSessions(
             clock,
             membership,

@@ -53,6 +53,7 @@ from cluster.messages import (
     MoveClients,
     Peer,
     Prepare,
+    PublishersFinished,
     Rebuild,
     Recover,
     ReferralQuotas,
@@ -133,6 +134,8 @@ class PeerMessages:
                     parts.subscription_intake.changed(numbers)
             case CutDone():
                 parts.replays.cut_done(peer.slot, message)
+            case PublishersFinished(publishers):
+                parts.notification_intake.discard_publishers(publishers)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
             case Relay():

@@ -68,6 +68,7 @@ from cluster.messages import (
     Peer,
     Prepare,
     PublisherSettled,
+    PublishersFinished,
     PublisherStates,
     ReadOutput,
     Rebuild,
@@ -88,7 +89,7 @@ from cluster.view import View, view_of
 from cluster.wire.rounds import are_readings, unpacked
 
 PUBLISHERS_MAX = 1_000_000
-"""The limit above which idle publishers' deduplication state is evicted; about 200 bytes per publisher."""
+"""The limit above which idle publishers' deduplication state is evicted; about 1 KB per publisher."""
 
 
 @dataclass(slots=True)
@@ -183,6 +184,8 @@ class ExitPoint:
             case NameClients(names, ended):
                 if self._written is not None:
                     self._out.append(NameOutputClients(names, ended))
+            case PublishersFinished():
+                self._discard_publishers(message)
             case Cut():
                 if self._view is not None and self._next is None and self._written is not None:
                     self._out += self._cuts.begin(peer.slot, message, self._view)
@@ -378,6 +381,16 @@ class ExitPoint:
         if self._handover is not None:
             self._handover.touched(key)
         return publisher
+
+    def _discard_publishers(self, message: PublishersFinished) -> None:
+        """Delete the deduplication state of finished publishers. The first exit point informs the connection points."""
+        for key in message.publishers:
+            if key in self._publishers and not self._publishers[key].pending:
+                del self._publishers[key]
+        if self._written is not None:
+            self._out.append(self._written.discard(message.publishers))
+        if self._view is not None and self._slot == min(self._view.exit_points):
+            self._out += [Send(Peer(CONNECTION_POINT, slot), message) for slot in self._view.connection_points]
 
     def _evict_idle(self) -> None:
         for key, publisher in self._publishers.items():

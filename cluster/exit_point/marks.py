@@ -107,13 +107,10 @@ class WrittenMarks:
             for first, last in ranges.pairs():
                 own.add_range(first, last)
 
-    def remove(self, key: Key) -> None:
-        """Stop tracking a publisher.
-
-        Call this once its incoming publications have caught up with its last written sequence number.
-        """
-        del self.upto[key]
+    def remove(self, key: Key) -> bool:
+        """Stop tracking a publisher, and return whether it was tracked."""
         self.unmatched.pop(key, None)
+        return self.upto.pop(key, None) is not None
 
     def evict_oldest(self) -> None:
         """Evict the least recently written publisher."""

@@ -22,9 +22,9 @@ from collections.abc import Collection, Sequence
 from operator import attrgetter
 
 from cluster.exit_point.handover import Publisher, Waiting
-from cluster.exit_point.marks import WrittenMarks
+from cluster.exit_point.marks import Key, WrittenMarks
 from cluster.exit_point.matched import HitColumns, hits_of, matched_places
-from cluster.messages import AppendOutput, NotStored, OutputState, Result, Run, Stored
+from cluster.messages import AppendOutput, DiscardOutputMarks, NotStored, OutputState, Result, Run, Stored
 from cluster.messages.matched import Matched, MatchedRun
 
 _is_stored = attrgetter("stored")
@@ -66,6 +66,12 @@ class Written:
     def learn(self, marks: WrittenMarks) -> None:
         """Adopt each publisher's last written sequence number, as read from the matched output after a crash."""
         self._marks = marks
+
+    def discard(self, finished: list[Key]) -> DiscardOutputMarks:
+        """Delete the watermarks of finished publishers, and return the instruction that deletes the stored ones."""
+        for key in finished:
+            self._marks.remove(key)
+        return DiscardOutputMarks(finished)
 
     def reset(self) -> None:
         """Forget the publications that wait for a disk sync, which publishers retransmit after a recovery."""

@@ -179,6 +179,12 @@ class NameOutputClients(NamedTuple):
     ended: list[int]
 
 
+class DiscardOutputMarks(NamedTuple):
+    """Delete the last written sequence numbers of these (publisher, instance) pairs. See PublishersFinished."""
+
+    publishers: list[tuple[str, int]]
+
+
 class ReadOutput(NamedTuple):
     """Sync this exit point's output log, then report each publisher's last written sequence number (OutputMarks)."""
 
@@ -252,6 +258,7 @@ Instruction = (
     | Store
     | AppendOutput
     | NameOutputClients
+    | DiscardOutputMarks
     | ReadOutput
     | SealOutput
     | AdoptOutput

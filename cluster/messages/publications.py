@@ -172,4 +172,16 @@ class NameClients(Message, frozen=True, array_like=True, tag=11, gc=False):
     """Keys of the clients whose sessions have ended. Output rows for them may still be in flight."""
 
 
-PublicationMessage = Publications | Batch | Result | Deliver | Delivered | Acknowledge | NameClients
+class PublishersFinished(Message, frozen=True, array_like=True, tag=12, gc=False):
+    """Connection point to exit points, and on to all connection points: publishers that will never retransmit.
+
+    The receivers delete these publishers' deduplication state.
+    """
+
+    publishers: list[tuple[str, int]]
+    """(publisher, instance) pairs."""
+
+
+PublicationMessage = (
+    Publications | Batch | Result | Deliver | Delivered | Acknowledge | NameClients | PublishersFinished
+)

@@ -28,6 +28,8 @@ class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     key: str = ""
     """The key under which it is retained, or "". Of two publications with the same key, the higher `version` wins."""
     version: int = 0
+    is_final: bool = False
+    """Whether its publisher instance is finished, so that the publication needs no deduplication."""
 
 
 class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):

@@ -8,11 +8,12 @@
 
 A new writer recovers its predecessor's intact records, and seals them under their original offsets.
 
-One thread may call `append` and `name_clients`, a second `sync`, and a third everything else. An OSError for which
-`is_disk_full` is true changes nothing and can be retried. Any other disk error is fatal, because the state on disk
-after a failed sync is unknown. With a store, an error of the disk that holds the segments can also be retried.
+One thread may call `append`, `name_clients` and `discard_marks`, a second `sync`, and a third everything else. The
+first thread never waits for a sync, not even for one in another thread.
 
-`append` and `name_clients` never wait for a sync, not even for one in another thread.
+An OSError for which `is_disk_full` is true changes nothing and can be retried. Any other disk error is fatal, because
+the state on disk after a failed sync is unknown. With a store, an error of the disk that holds the segments can also be
+retried.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ from cluster.output.write_ahead import (
     read_wal_file,
 )
 
-REWRITE_BYTES = 1 << 20
+REWRITE_BYTES = 32 << 10
 """The size threshold for compacting the files that store client ids and publishers' sequence numbers.
 
 A file is rewritten once it exceeds this size plus four times its live data.
@@ -77,6 +78,8 @@ class _Closed:
     size: int
     ended: list[int] = field(default_factory=list)
     """The clients whose ids no later write-ahead file needs."""
+    finished: list[Key] = field(default_factory=list)
+    """The publishers that have no row in a later write-ahead file, and whose watermarks are no longer needed."""
     is_recovered: bool = False
     """Whether an earlier writer wrote the file."""
     is_marked: bool = False
@@ -124,6 +127,7 @@ class SlotWriter:
                 self._inherited.update(record.names)
         self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are kept for one more file
         self._marks = marks_in([], read_records(local, slot, "marks"))
+        self._finished: list[Key] = []
         marked = marked_files(self._folder, local.names(self._folder))
         self._closed = deque(
             _Closed(one, None, 0, local.size(one), is_recovered=True, is_marked=True) for one in marked
@@ -188,6 +192,12 @@ class SlotWriter:
             for client, _ in names:
                 self._inherited.pop(client, None)
             self._write_names(Names(names, ended))
+
+    def discard_marks(self, finished: list[Key]) -> None:
+        """Delete the watermarks of finished publishers, once the rows that were appended so far are sealed."""
+        with self._mutex:
+            has_rows = self.open_bytes or self._closed
+            self._finished += [key for key in finished if has_rows or key in self._marks.upto]
 
     def _write_names(self, record: Names) -> None:
         position = self._names_file.position
@@ -256,7 +266,8 @@ class SlotWriter:
                 self._unsynced.append(self._file)
                 ended = self._ended.popleft()
                 self._ended.append([])
-                self._closed.append(_Closed(self._path, self._file, self.next, self._file.position, ended))
+                finished, self._finished = self._finished, []
+                self._closed.append(_Closed(self._path, self._file, self.next, self._file.position, ended, finished))
                 self._file, self._path, self._begun, self._synced = file, path, begun, 0
         return bool(self._closed)
 
@@ -311,7 +322,8 @@ class SlotWriter:
             if closed.path in self._taken and self._taken[closed.path].discarded:
                 break  # an imported file, whose stale rows can be recognised only by reading the later files too
             if not closed.is_marked:
-                self._save_marks(self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path))
+                found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
+                self._save_marks(found, closed.finished)
                 self._taken.pop(closed.path, None)
                 self._local.create(marker_of(closed.path)).close()
                 closed.is_marked = True
@@ -338,7 +350,7 @@ class SlotWriter:
                     self.sealed_bytes += segment.bytes
             self.log.publish()
         if not closed.is_marked:
-            self._save_marks(found)
+            self._save_marks(found, closed.finished)
         if found.damaged:
             kept = f"{self._folder}/damaged-{closed.path.rpartition('/')[2]}"
             self._local.rename(closed.path, kept)
@@ -376,14 +388,17 @@ class SlotWriter:
 
     # Publisher watermarks and client ids
 
-    def _save_marks(self, file: WalFile) -> None:
+    def _save_marks(self, file: WalFile, finished: list[Key]) -> None:
         """Persist each publisher's last sequence number in a write-ahead file before the file is deleted."""
         fresh = self._marks.take_all([rows.matched for rows in file.rows])
         while len(self._marks) > MARKS_REMEMBERED:
             self._marks.evict_oldest()
+        deleted = [(*key, 0) for key in finished if self._marks.remove(key)]
+        record = _marks(self._marks, fresh)
+        record.marks.extend(deleted)
         position = self._marks_file.position
         try:
-            self._marks_file.write(encode_record(_marks(self._marks, fresh)))
+            self._marks_file.write(encode_record(record))
             self._marks_file.sync()
         except OSError as error:
             if is_disk_full(error):

@@ -67,7 +67,7 @@ class Marks(msgspec.Struct, frozen=True, array_like=True, tag="marks"):
     """A record of each publisher's last written sequence number (watermark), to drop duplicates after a crash."""
 
     marks: list[tuple[str, int, int]]
-    """(publisher, instance, last written sequence number)."""
+    """(publisher, instance, last written sequence number). A sequence number of 0 deletes the watermark."""
     unmatched: list[tuple[str, int, list[tuple[int, int]]]] = []
     """For each publisher, the ranges of sequence numbers that matched no subscription.
 
@@ -294,7 +294,10 @@ def marks_in(files: Iterable[WalFile], records: Iterable[Record]) -> WrittenMark
             unmatched = {(publisher, instance): ranges for publisher, instance, ranges in record.unmatched}
             for publisher, instance, sequence in record.marks:
                 key = publisher, instance
-                marks.put(key, sequence, unmatched.get(key, ()))
+                if sequence:
+                    marks.put(key, sequence, unmatched.get(key, ()))
+                else:
+                    marks.remove(key)
     for file in files:
         for rows in file.rows:
             marks.take(rows.matched)

@@ -29,6 +29,7 @@ from cluster.messages import (
     CloseClient,
     Connect,
     CutOutput,
+    DiscardOutputMarks,
     Disconnect,
     Drained,
     Event,
@@ -292,6 +293,9 @@ class Assembly:
                 self.feed(peer, Authenticated(connection, self.checker(check)))
             case NameOutputClients(names):
                 self.matched_disk.slot(peer.slot).names.update(names)
+            case DiscardOutputMarks(publishers):
+                for key in publishers:
+                    self.matched_disk.slot(peer.slot).marks.remove(key)
             case ReadOutput():
                 self.matched_disk.slot(peer.slot).sync()
                 self.feed(peer, OutputMarks(self.matched_disk.marks()))

@@ -20,6 +20,7 @@ from cluster.connection_point.journal import (
     OfSession,
     Recovered,
     RemoveFold,
+    RemovePublisher,
     RemoveSubscription,
     RemoveValid,
     RemoveWithdrawal,
@@ -93,6 +94,8 @@ class SessionDisk:
                 self.dead_letters.append(line)
             case Took(publisher, instance, sequence):
                 self._took[publisher, instance] = sequence
+            case RemovePublisher(publisher, instance):
+                self._took.pop((publisher, instance), None)
             case SaveListening(until_us):
                 self._listening_us = until_us
             case SaveValid(publisher, instance, sequence):

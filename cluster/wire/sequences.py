@@ -128,6 +128,10 @@ class Watermarks:
             self._upto.popitem(last=False)
         return True
 
+    def discard(self, key: Key) -> bool:
+        """Stop tracking a publisher, and return whether it was tracked."""
+        return self._upto.pop(key, None) is not None
+
     def take(self, of_run: Iterable[tuple[Any, ...]], sequences: Iterable[int]) -> set[int]:
         """Record publications in order, and return the indices of the duplicates. Takes about 60 ns per publication.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from collections import deque
 
@@ -67,6 +68,11 @@ class KeptClient:
                 case packets.SubackPacket(reasons=reasons):
                     assert set(reasons) == {2}
                     self.is_subscribed = True
+                case packets.PublishPacket(qos=1):  # a stored publication, replayed as JSON
+                    message = packet.topic, b"%d" % json.loads(packet.payload)["value"]
+                    if not (packet.duplicate and message in self.got):
+                        self.got.append(message)
+                    self._send(packets.PubackPacket(packet.packet_id))
                 case packets.PublishPacket(packet_id=packet_id):
                     if packet_id not in self.held:
                         self.got.append((packet.topic, packet.payload))

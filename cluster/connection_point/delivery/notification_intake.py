@@ -19,7 +19,7 @@ from cluster.connection_point.delivery.notification_writer import NotificationWr
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries
-from cluster.connection_point.journal import Journal, Took
+from cluster.connection_point.journal import Journal, RemovePublisher, Took
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.conditions.audience import addressed, has_results, takes_results_only
@@ -30,7 +30,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.initial import admitted
 from cluster.messages import Deliver
 from cluster.messages.ids import SESSION_MASK
-from cluster.wire.sequences import Watermarks
+from cluster.wire.sequences import Key, Watermarks
 
 LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
@@ -106,6 +106,13 @@ class NotificationIntake:
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
                 self._enqueue(session, chunk, exit_point, message, runs)
         self._tokens.received(exit_point, message)
+
+    def discard_publishers(self, finished: list[Key]) -> None:
+        """Delete the watermarks of publisher instances that will never retransmit."""
+        for key in finished:
+            if self._watermarks.discard(key):
+                self._journal.write(RemovePublisher(*key))
+        self._replays.publishers_finished(finished)
 
     def _deduplicate(
         self,

@@ -10,6 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 
 from cluster.connection_point.clients.sessions import Sessions
+from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.publication_intake import NO_CONNECTION, PublicationIntake
 from cluster.connection_point.records import ClientPublications, Session
 from cluster.connection_point.state.clock import Clock
@@ -23,14 +24,22 @@ from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
 from cluster.wire.results import CLIENT_EVENTS, PUBLISHER_PREFIX
 from cluster.wire.retention import WITHDRAWALS, withdrawal_notice
+from cluster.wire.sequences import Key
 
 
 class DetachedPublishers:
     """Tracks publications made without a client connection, such as wills, until they are acknowledged."""
 
     def __init__(
-        self, clock: Clock, membership: Membership, table: ClientTable, sessions: Sessions, intake: PublicationIntake
+        self,
+        clock: Clock,
+        membership: Membership,
+        table: ClientTable,
+        sessions: Sessions,
+        intake: PublicationIntake,
+        finished: FinishedPublishers,
     ) -> None:
+        self._finished = finished
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -46,6 +55,11 @@ class DetachedPublishers:
     def has_pending(self, client_id: str) -> bool:
         """Return whether a publication on behalf of the client is not yet acknowledged."""
         return client_id in self._pending
+
+    def instances(self) -> set[Key]:
+        """Return the publisher instances that have an unacknowledged publication here."""
+        sessions = [one[0] for one in self.in_flight] + [one[0] for one in self._waiting]
+        return {(session.client_id, session.instance) for session in sessions}
 
     def publish(
         self,
@@ -71,6 +85,7 @@ class DetachedPublishers:
         self._notice_us = max(self._notice_us + 1, self._clock.time_us)
         instance = self._notice_us << 11 | self._membership.slot
         self._publish(WITHDRAWALS, instance, _frame(1, [withdrawal_notice(key, client_id)], 0, []), done)
+        self._finished.add((WITHDRAWALS, instance))
 
     def _publish(
         self,

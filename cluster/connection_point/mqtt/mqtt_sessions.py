@@ -14,6 +14,7 @@ from typing import TypeVar
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
@@ -43,6 +44,7 @@ class MqttSessions:
         gate: Gate,
         journal: Journal,
         publishers: DetachedPublishers,
+        finished: FinishedPublishers,
     ) -> None:
         self._clock = clock
         self._table = table
@@ -50,6 +52,7 @@ class MqttSessions:
         self._gate = gate
         self._journal = journal
         self._publishers = publishers
+        self._finished = finished
         self._early: list[tuple[Session, DetachedPublication, GuestLogin | None]] | None = []
         """Wills that wait for the list of users to arrive after a restart; None once it has arrived.
 
@@ -144,6 +147,8 @@ class MqttSessions:
         permission = self._gate.owner_permission(session.client_id, guest)
         if permission is not None:
             self._publishers.publish(session, permission, will)
+            # Until the will is deleted from disk, a restart would publish it again.
+            self._journal.then(partial(self._finished.add, (session.client_id, will.instance)))
 
 
 def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:

@@ -7,7 +7,9 @@ each write has changed. A new snapshot replaces them when they have grown to sev
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
@@ -84,6 +86,7 @@ class SavedPosition(msgspec.Struct, array_like=True):
 
     cursor: Cursor
     marks: list[tuple[str, int, int]]
+    """(publisher, instance, sequence). A sequence of 0 deletes the mark."""
     gaps: int
     failure: dict[str, Any] | None
 
@@ -104,6 +107,8 @@ class Replay:
     reach_us: int
     """How far back the subscription began. A slow reader needs no longer permission than that."""
     marks: Watermarks = field(default_factory=lambda: Watermarks(MARKS_KEPT))
+    finished_us: int = 0
+    """The marks of the publishers that were announced as finished before this time have been deleted."""
     is_accepted: bool = False
     """Whether the first read has shown that the past is complete enough."""
     asked_on: int | None = None
@@ -157,6 +162,12 @@ class Replay:
                 self._changed.update({run[:2]: None for run in chunk.runs})
             self.journal.changed(self)
 
+    def discard_marks(self, finished: Iterable[Key]) -> None:
+        """Delete the marks of these publishers. The next `save` stores the change."""
+        for key in finished:
+            if self.marks.discard(key) and self.journal is not None:
+                self._changed[key] = None
+
     def save_again(self) -> None:
         """Write the whole position, because the subscription's records were deleted or are elsewhere."""
         self._parts = 0
@@ -179,7 +190,10 @@ class Replay:
         """Apply a stored position, or a later change to it."""
         self.cursor, self.gaps, self.failure, self.is_accepted = saved.cursor, saved.gaps, saved.failure, True
         for publisher, instance, sequence in saved.marks:
-            self.marks.raise_to((publisher, instance), sequence)
+            if sequence:
+                self.marks.raise_to((publisher, instance), sequence)
+            else:
+                self.marks.discard((publisher, instance))
 
     def gather(self) -> tuple[list[Write], None]:
         changed, self._changed = self._changed, {}
@@ -196,3 +210,27 @@ class Replay:
 
     def on_disk(self, receipt: None) -> None:
         """Do nothing, because the session's queue holds the notifications back until they are on disk."""
+
+
+class FinishedLog:
+    """The publishers that were announced as finished, until every subscription has read past the announcement.
+
+    All publications of such a publisher are below any later cut. A subscription that has delivered its backlog up to
+    that cut cannot receive them again.
+    """
+
+    def __init__(self) -> None:
+        self._entries: deque[tuple[int, Key]] = deque(maxlen=MARKS_KEPT)
+
+    def add(self, finished: Iterable[Key], now_us: int, replays: Iterable[Replay]) -> None:
+        """Record an announcement, and delete the entries that none of the subscriptions needs."""
+        self._entries += ((now_us, key) for key in finished)
+        needed_us = min((one.finished_us for one in replays if one.failure is None), default=NEVER_US)
+        while self._entries and self._entries[0][0] < needed_us:
+            self._entries.popleft()
+
+    def apply(self, replay: Replay, cut_us: int) -> None:
+        """Delete the marks that a subscription no longer needs, now that it has reached the cut of `cut_us`."""
+        recent = takewhile(lambda entry: entry[0] >= replay.finished_us, reversed(self._entries))
+        replay.discard_marks(key for time_us, key in recent if time_us < cut_us)
+        replay.finished_us = cut_us

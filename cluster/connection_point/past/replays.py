@@ -23,7 +23,15 @@ from cluster.connection_point.past.opening import (
     missing_rows,
     unstored_time,
 )
-from cluster.connection_point.past.replay import RECORD_KEY, Buffer, Checkpoint, Cursor, Replay, SavedPosition
+from cluster.connection_point.past.replay import (
+    RECORD_KEY,
+    Buffer,
+    Checkpoint,
+    Cursor,
+    FinishedLog,
+    Replay,
+    SavedPosition,
+)
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.folds import NOTHING, Folds
 from cluster.connection_point.state.clock import Clock
@@ -37,6 +45,7 @@ from cluster.messages import Again, CutDone, Log, Offsets, PastRead, ReadPast, S
 from cluster.messages.ids import SESSION_MASK
 from cluster.past import NOW, Past, split_past
 from cluster.wire import columns, frames
+from cluster.wire.sequences import Key
 
 REPLAYS_MAX, USER_MAX = 256, 64
 """Maximum subscriptions with `since` at one connection point: in total, and of a user whose `past` is limited."""
@@ -100,6 +109,7 @@ class Replays:
         self._ready: dict[Replay, None] = {}
         """The subscriptions that may be able to deliver something, in the order of their turns."""
         self._reading: dict[int, Replay] = {}
+        self._finished = FinishedLog()
 
     def gauges(self) -> dict[str, int]:
         running = [one for one in self._sessions if one.failure is None]
@@ -256,6 +266,10 @@ class Replays:
         replays = session.subscriptions.replays
         kept = [number not in replays for number in columns.unpack(columns.UINT32, chunk.numbers)]
         return chunk.with_hits(np.array(kept)) if any(kept) else NOTHING
+
+    def publishers_finished(self, finished: list[Key]) -> None:
+        """Have each subscription delete these publishers' marks at its next cut while it is live."""
+        self._finished.add(finished, self._clock.time_us, self._sessions)
 
     def recover(self) -> None:
         """Return all subscriptions to the output, because notifications in flight have been discarded."""
@@ -435,6 +449,8 @@ class Replays:
         is_over = checkpoint.is_cut and cursor.time_us >= cursor.before_us
         if checkpoint.is_cut:
             self._folds.reach_cut(session, replay, cursor.before_us if is_over else cursor.time_us, is_over=is_over)
+            if replay.is_live:  # otherwise the backlog may still repeat publications from below the cut
+                self._finished.apply(replay, cursor.time_us)
             replay.end, replay.is_live = None, replay.backlog is not None
         replay.cursor = cursor
         replay.save()

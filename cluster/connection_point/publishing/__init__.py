@@ -5,4 +5,5 @@ publisher_credit      flow control for publishers
 publish_permissions   applies the user's role to each publication
 forwarder             batches publications and subscription changes for the access points
 outcomes              counts the outcomes of publications
+finished_publishers   announces the publisher instances that need no more deduplication
 """

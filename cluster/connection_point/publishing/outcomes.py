@@ -59,6 +59,10 @@ class OutcomeCounters:
         elif left:
             self._orphans[publications.key] = (publications.acknowledged, last)
 
+    def is_orphaned(self, publisher: int | None) -> bool:
+        """Return whether a publisher has disconnected and still has publications in flight."""
+        return publisher in self._orphans
+
     def record_orphaned(self, publisher: int, upto: int, outcome: tuple[int, int, int]) -> None:
         """Count an acknowledgement for a publisher that has disconnected."""
         acknowledged, last = self._orphans.get(publisher, (upto, upto))

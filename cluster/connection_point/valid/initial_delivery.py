@@ -143,7 +143,7 @@ class InitialDelivery:
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(Took(*key, self._watermarks.upto(key)))
             for one in (*given, *passed):
-                if one.settled:
+                if one.settled and not one.is_final:
                     durable.mark((one.publisher, one.instance), one.sequence)
             given = addressed_valid(session, initial.number, given)
             if session.guard is not None:
@@ -162,7 +162,7 @@ class InitialDelivery:
         """
         origins: dict[tuple[str, int], None] = {}
         for one in publications:
-            if one.settled:
+            if one.settled and not one.is_final:
                 self._watermarks.raise_to((one.publisher, one.instance), one.sequence)
                 origins[one.publisher, one.instance] = None
         return origins

@@ -72,6 +72,8 @@ class Kept:
     version: int = 0
     decided: bool = True
     """False while the connection points are still agreeing on the version of a publication that has a key."""
+    is_final: bool = False
+    """Whether its publisher instance is finished (`publishing/finished_publishers.py`). This is not stored on disk."""
 
     @property
     def size(self) -> int:
@@ -376,6 +378,13 @@ class ValidPublications:
             self._save(key, valid)
         return kept
 
+    def finish(self, publisher: str, instance: int) -> None:
+        """Mark the publications of a finished publisher instance, none of which can still be in flight."""
+        for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1)):
+            self._valid[key].is_final = True
+            if not self._valid[key].settled:  # the acknowledgement arrived after the publisher had disconnected
+                self.settle(publisher, instance, key[2], key[2])
+
     def expire(self, now_ms: int) -> int:
         """Remove up to EXPIRED_AT_ONCE expired publications; return how many were removed."""
         count = 0
@@ -439,9 +448,8 @@ def _result_kind(publisher: str) -> str:
 def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:
     """Convert a stored publication to the form sent between connection points."""
     left_ms = None if valid.expires_ms is None else max(valid.expires_ms - now_ms, 0)
-    return ValidPublication(
-        *key, valid.time_us, valid.until_us, left_ms, valid.settled, valid.payload, valid.key, valid.version
-    )
+    times = valid.time_us, valid.until_us, left_ms
+    return ValidPublication(*key, *times, valid.settled, valid.payload, valid.key, valid.version, valid.is_final)
 
 
 def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
@@ -449,6 +457,7 @@ def inward(publication: ValidPublication, now_ms: int) -> tuple[Key, Kept]:
     one = publication
     expires_ms = None if one.left_ms is None else now_ms + one.left_ms
     kept = Kept(one.time_us, one.until_us, expires_ms, one.settled, one.payload, False, one.key, one.version)
+    kept.is_final = one.is_final
     return (one.publisher, one.instance, one.sequence), kept
 
 

@@ -73,6 +73,7 @@ def random_write(rng, session):
             Discard(session, last % ASIDE),
             journal.DiscardAside(session, last),
             Took(*origin, last),
+            journal.RemovePublisher(*origin),
             SaveValid(*origin, small, *kept),
             journal.RemoveValid(*origin, small),
             journal.SaveWithdrawal(*origin, small),

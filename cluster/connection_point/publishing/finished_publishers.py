@@ -1,0 +1,88 @@
+"""Announces the publisher instances that can never send a publication again, so that their state is deleted.
+
+Exit points, connection points and subscriptions with `since` each keep the last sequence number of every publisher
+instance, to detect retransmissions. Every MQTT connection is an instance, so a fleet that reconnects would fill these
+tables to their limits, and evict the entries that still matter.
+
+An instance is *finished* when nothing can retransmit its publications:
+
+* Its MQTT connection has ended. An SDK client's instance never finishes, because a program can resume it at any time.
+* Its session stores no QoS 2 receipt of it, with which a later connection would repeat a publication.
+* All of its publications, including a will, are acknowledged, or were abandoned in a recovery.
+
+The connection point that had the session then sends PublishersFinished to all exit points, and the first exit point
+passes it on to all connection points. An announcement that is lost in a failure is not repeated. The entries then stay
+until their table's limit evicts them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cluster.connection_point.publishing.outcomes import OutcomeCounters
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.valid.valid import ValidPublications
+from cluster.messages import EXIT_POINT, Peer, PublishersFinished, Send
+from cluster.wire.sequences import Key
+
+DELAY_MS = 25_000
+"""The minimum time between the end of an instance and its announcement.
+
+New subscriptions need the instance's last sequence number for up to `FORGETTING_MS` (`valid/initial_delivery.py`).
+"""
+PER_MESSAGE = 1000
+WAITING_MAX = 200_000
+"""Maximum number of instances that wait for their announcement. Further ones are never announced."""
+
+
+class FinishedPublishers:
+    """The publisher instances that have ended at this connection point, and are not yet announced."""
+
+    def __init__(
+        self, clock: Clock, membership: Membership, out: Output, outcomes: OutcomeCounters, retained: ValidPublications
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._out = out
+        self._outcomes = outcomes
+        self._retained = retained
+        self._waiting: dict[Key, tuple[int, int | None]] = {}
+        """When each instance has ended, and the key that its connection published under, in the order of that time."""
+
+    def disconnected(self, session: Session, *, has_will: bool) -> None:
+        """Register the instance of a session's MQTT connection, which has ended."""
+        if not session.publications.is_mqtt or (session.publications.next_sequence is None and not has_will):
+            return
+        stored = None if session.durable is None else session.durable.mqtt
+        if stored is None or all(receipt.instance != session.instance for receipt in stored.received.values()):
+            self.add((session.client_id, session.instance), session.publications.key)
+
+    def add(self, instance: Key, connection_key: int | None = None) -> None:
+        """Register an instance that will publish nothing new."""
+        if len(self._waiting) < WAITING_MAX:
+            self._waiting[instance] = self._clock.now_ms, connection_key
+
+    def announce(self, detached_in_flight: Callable[[], set[Key]]) -> None:
+        """Announce the instances that are finished.
+
+        Args:
+            detached_in_flight: Returns the instances with an unacknowledged publication that has no connection.
+        """
+        membership, view = self._membership, self._membership.view
+        if not self._waiting or view is None or membership.next is not None or membership.recovering:
+            return
+        finished, busy = [], detached_in_flight()
+        for instance, (ended_ms, connection_key) in self._waiting.items():
+            if self._clock.now_ms - ended_ms < DELAY_MS:
+                break
+            if instance not in busy and not self._outcomes.is_orphaned(connection_key):
+                finished.append(instance)
+        for instance in finished:
+            del self._waiting[instance]
+            self._retained.finish(*instance)
+        for at in range(0, len(finished), PER_MESSAGE):
+            message = PublishersFinished(finished[at : at + PER_MESSAGE])
+            self._out += [Send(Peer(EXIT_POINT, slot), message) for slot in view.exit_points]

@@ -1,0 +1,141 @@
+"""The deduplication state of an ended MQTT connection is deleted everywhere, but only when nothing can need it."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from cluster.config import OutputSettings
+from cluster.connection_point import machine
+from cluster.connection_point.past import replays
+from cluster.connection_point.past.replay import FinishedLog
+from cluster.connection_point.publishing import finished_publishers
+from cluster.messages import EXIT_POINT, Peer
+from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
+from tests.properties.mqtt_world import KeptClient, MqttWorld
+from tests.unit.mqtt.site import PERSISTENT, Site
+
+OUTPUT = OutputSettings(path="output", all=True)
+PAST = "where/exists topic since now/air/#"
+WILL = Will("air/gone", b"gone", 1, False)
+SEEDS = int(os.environ.get("KITTIWAKE_SEEDS", "2"))
+
+
+def tracked(site):
+    """Return the names of the publishers in each table."""
+    assembly = site.assembly
+    points = [assembly.roles[peer].machine.parts for peer in assembly.connection_points()]
+    exits = [role.machine for peer, role in assembly.roles.items() if peer.layer == EXIT_POINT]
+    sessions = [session for parts in points for session in parts.table.sessions.values()]
+    tables = {
+        "connection points": [key for parts in points for key, _ in parts.watermarks.items()],
+        "their disks": [took[:2] for disk in assembly.session_disks.values() for took in disk.read().took],
+        "replays": [key for one in sessions for r in one.subscriptions.replays.values() for key, _ in r.marks.items()],
+        "exit points": [key for role in exits for key in role._publishers],
+        "output": list(assembly.matched_disk.marks().upto),
+    }
+    return {table: {name for name, _ in keys} for table, keys in tables.items()}
+
+
+def test_only_connected_devices_stay_in_the_tables():
+    site = Site(output=OUTPUT)
+    watcher = site.device("watcher", "air/#", **PERSISTENT)
+    site.device("historian", PAST, slot=1, **PERSISTENT)
+    site.device("stays").say(PublishPacket("air/1", b"1", 1, retain=True, packet_id=1))
+    for name, login in [("clean", {}), ("", {}), ("persistent", PERSISTENT)]:
+        for slot, qos in enumerate((0, 1)):
+            device = site.device(name, slot=slot, **login)
+            device.say(PublishPacket(f"air/{name}", b"2", qos, retain=True, packet_id=qos), DisconnectPacket())
+        site.device(name, will=WILL, **login).drop()
+    site.wait(2)
+    assert len(watcher.messages()) == 10
+    assert all(names >= {"stays", "clean", "persistent"} for names in tracked(site).values())
+
+    site.wait(40)
+    assert len(site.device("late", "air/#", **PERSISTENT).messages()) == 4, "the retained messages"
+    assert tracked(site) == dict.fromkeys(tracked(site), frozenset({"stays"}))
+    for peer in site.assembly.connection_points():
+        site.crash(peer)
+        site.wait(5)
+    assert tracked(site)["replays"] == {"stays"}, "the deletions were stored"
+
+
+def test_a_qos_2_message_that_is_repeated_much_later_arrives_once():
+    site = Site(output=OUTPUT)
+    watcher = site.device("watcher", "air/#")
+    message = PublishPacket("air/1", b"once", 2, packet_id=7)
+    sensor = site.device("sensor", **PERSISTENT)
+    sensor.say(message)
+    sensor.drop()
+    site.wait(40)
+    site.device("sensor", **PERSISTENT).say(message)
+    site.wait(1)
+    assert watcher.messages() == [("air/1", "once")]
+
+
+@pytest.mark.parametrize("login", [{}, PERSISTENT], ids=["clean", "persistent"])
+def test_a_will_that_is_resent_after_a_long_wait_arrives_once(login):
+    site = Site(output=OUTPUT)
+    watcher = site.device("watcher", "air/#")
+    sensor = site.device("sensor", will=WILL, **login)
+    site.device("slow", "air/#", slot=1, **PERSISTENT)
+    home, slow = site.assembly.connection_points()
+    unsynced = site.assembly.unsynced
+    site.assembly.unsynced = lambda: [peer for peer in unsynced() if peer != slow]  # so the will is not acknowledged
+    sensor.drop()
+    site.wait(40)
+    site.assembly.unsynced = unsynced
+    site.crash(Peer(EXIT_POINT, 0))
+    site.wait(5)
+    assert site.assembly.roles[home].machine.counters["sent_again"] == 1
+    assert watcher.messages() == [("air/gone", "gone")]
+
+
+@pytest.fixture
+def at_once(monkeypatch):
+    """Announce each publisher at the first tick after it has finished."""
+    monkeypatch.setattr(finished_publishers, "DELAY_MS", 0)
+    monkeypatch.setattr(machine, "HOUSEKEEPING_MS", 200)
+    monkeypatch.setattr(replays, "CHECKPOINT_MS", 2000)
+
+
+def converse(seed):
+    """Publish with QoS 2 over many connections, during crashes and scaling. Each message must arrive once."""
+    sensor, live, past = KeptClient("sensor"), KeptClient("live", "air/#"), KeptClient("past", PAST)
+    world = MqttWorld(seed, [sensor, live, past], output=OUTPUT)
+    world.run_until(lambda: live.is_subscribed and past.is_subscribed)
+    sent = []
+
+    def publish():
+        sent.append(b"%d" % len(sent))
+        sensor.to_publish.append(sent[-1])
+
+    def reconnect():
+        sensor.lose()
+
+    faults = [publish, reconnect] * 12 + [world.crash] * 3 + [world.scale]
+    world.run_until(lambda: min(len(live.got), len(past.got)) >= 12, world.rng.sample(faults, len(faults)))
+    world.wait(3)
+    assert [payload for _, payload in live.got] == [payload for _, payload in past.got] == sent
+
+
+@pytest.mark.usefixtures("at_once")
+@pytest.mark.parametrize("seed", sorted({*range(SEEDS), 6, 15}))  # in those two, a recovery delays a cut
+def test_an_immediate_announcement_causes_no_duplicate(seed):
+    converse(seed)
+
+
+@pytest.mark.usefixtures("at_once")
+def test_a_replay_that_deletes_its_marks_before_the_next_cut_is_noticed(monkeypatch):
+    def add(_, finished, now_us, running):
+        for replay in running:
+            replay.discard_marks(finished)
+
+    def try_seeds():
+        for seed in range(100):
+            converse(seed)
+
+    monkeypatch.setattr(FinishedLog, "add", add)
+    with pytest.raises(AssertionError, match=r"assert \[b"):
+        try_seeds()
