@@ -216,10 +216,10 @@ async def _subscribe(
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
     async with connected(options, burst=True, **session) as client:
-        if client.held:
+        if session and client.held:
             _check_same_subscriptions(client, filters, policy if wake else policy + PASSIVE)
             initial = "none"  # "valid" would open the subscriptions a second time
-        if client.durable:
+        if session:
             click.echo(f"{'resuming the' if client.resumed else 'new'} durable session {client.client_id}", err=True)
         try:
             if context:
@@ -243,7 +243,7 @@ async def _subscribe(
                     lines = [encode(one.attributes if one.what in READINGS else _event(one)) for one in notifications]
                 # Write in a thread, so that the client still answers pings while stdout is blocked.
                 await asyncio.to_thread(_write, b"\n".join(lines) + b"\n")
-                if client.durable:
+                if session:
                     await _acknowledge(notifications)
         finally:
             for task in filter(None, (explaining, following)):
