@@ -15,7 +15,7 @@ from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
 from cluster.connection_point.clients.client_events import ClientEvents
-from cluster.connection_point.clients.endpoint import ClientEndpoint, SocketEndpoint
+from cluster.connection_point.clients.endpoint import ClientEndpoint, ClosedEndpoint, SocketEndpoint
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.clients.traces import Traces, describe, trace_event
@@ -73,6 +73,8 @@ class Connections:
         self._gone = gone
         self._waiting: dict[int, Connection] = {}
         """Connections that are not authenticated yet, oldest first."""
+        self._removed: list[Connection] = []
+        """Connections closed since the last Tick. They keep their endpoints until the next, to send the Bye."""
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self.ping_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
@@ -110,6 +112,7 @@ class Connections:
             self._admission.fail(self._clock.now_ms, self._out)
             bye = Bye("too_many", f"{self._limits.connections} connections are open (client_limits.connections)")
             self._log(connection, bye)
+            self._removed.append(connection)
             connection.endpoint.send(bye)
             connection.endpoint.close()
             return
@@ -199,6 +202,7 @@ class Connections:
             trace_event(connection, "disconnected", f"{code}: {reason}")
         self._waiting.pop(connection.number, None)
         self._counters["connections"] = len(self._table.connections)
+        self._removed.append(connection)
         self._gone(connection)
 
     def logged_in(self, connection: Connection) -> None:
@@ -254,6 +258,8 @@ class Connections:
         limits = self._limits
         self.refusal_log.tick()
         self.traces.tick()
+        while self._removed:
+            self._removed.pop().endpoint = ClosedEndpoint()
         for connection in self._sweep.batch(now_ms - former_ms):
             ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else heartbeat_ms
             pings = now_ms // ping_ms != connection.checked_ms // ping_ms

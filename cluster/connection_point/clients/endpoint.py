@@ -64,6 +64,18 @@ class ClientEndpoint(ABC):
         return False
 
 
+class ClosedEndpoint(ClientEndpoint):
+    """Replaces the endpoint in the record of a closed connection, so that the two do not form a reference cycle."""
+
+    __slots__ = ()
+
+    def send(self, frame: ServerFrame) -> None:
+        """Discard the frame."""
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
 class SocketEndpoint(ClientEndpoint):
     """An endpoint whose client has a socket at this connection point."""
 

@@ -219,6 +219,8 @@ class HomeChannel:
     def __init__(self, owner: ForwardedClients, client: ForwardedSocket, slot: int) -> None:
         self._owner = owner
         self.client = client
+        """The client's endpoint. `close` deletes this attribute, because the endpoint also refers to the link."""
+        self._connection = client.connection
         self.slot = slot
         self._incarnation = owner.incarnation(slot)
         owner.homes[client.connection.number] = self
@@ -230,7 +232,7 @@ class HomeChannel:
 
     def send(self, frames: Sequence[ClientFrame | bytes], *, opens: bool = False, ended: bool = False) -> int:
         """Forward an MQTT client's frames or an SDK client's encoded frames, and return the size of the message."""
-        connection, data = self.client.connection, _encode(frames)
+        connection, data = self._connection, _encode(frames)
         identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
         self._owner.channel.send(
             self.slot, FromClient(connection.number, data, ended, identity, not connection.is_mqtt)
@@ -239,8 +241,9 @@ class HomeChannel:
 
     def set_full(self, full: bool) -> None:
         """Report that the write buffer of the client's socket has filled up or drained."""
-        self._owner.channel.send(self.slot, FromClient(self.client.connection.number, b"", is_full=full))
+        self._owner.channel.send(self.slot, FromClient(self._connection.number, b"", is_full=full))
 
     def close(self) -> None:
-        self._owner.homes.pop(self.client.connection.number, None)
-        self._owner.timers.pop(self.client.connection.number, None)
+        self._owner.timers.pop(self._connection.number, None)
+        if self._owner.homes.pop(self._connection.number, None) is not None:
+            del self.client

@@ -136,7 +136,7 @@ class DurableSession(SessionQueue):
             client_id, config.max_deliver, self._queue, self._delivery_progress, self._losses, journal, self.save
         )
         self._unread = UnreadSubscriptions(
-            self._shelf, self._queue, self._delivery_progress, self._settlement, self._losses, self._blocks
+            self._shelf, self._queue, self._delivery_progress, self._settlement, self._losses
         )
 
     @classmethod
@@ -380,7 +380,7 @@ class DurableSession(SessionQueue):
         """
         wanted = {number for number in numbers if number in self.subscriptions}
         assert not wanted & self.serving.keys(), "what is valid comes in its place in the queue"
-        moved = self._unread.set_aside(wanted, kept)
+        moved = self._unread.set_aside(wanted, kept, self._blocks)
         self.save()
         self._trim()
         return moved
@@ -740,6 +740,7 @@ class DurableSession(SessionQueue):
         """End the session, and release its share of the connection point's byte limit."""
         self._queue.end()
         self._shelf.end()
+        self._settlement.end()
         self._journal.gone(self)
 
     def check(self) -> None:

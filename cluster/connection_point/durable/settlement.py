@@ -56,6 +56,10 @@ class Settlement:
         self._journal = journal
         self._changed = changed
 
+    def end(self) -> None:
+        """Drop the callback of a session that has ended, because it forms a reference cycle with the session."""
+        self._changed = lambda: None
+
     def _settle(self, position: int) -> None:
         self._queue.remove(position)
         self._delivery_progress.settled(position)

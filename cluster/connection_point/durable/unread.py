@@ -20,11 +20,7 @@ from cluster.wire import columns
 
 
 class UnreadSubscriptions:
-    """Pauses (sets aside) and resumes the subscriptions of one durable session.
-
-    Args:
-        blocks: Returns whether a notification for these packed subscription numbers blocks its publisher.
-    """
+    """Pauses (sets aside) and resumes the subscriptions of one durable session."""
 
     def __init__(
         self,
@@ -33,20 +29,21 @@ class UnreadSubscriptions:
         delivery_progress: DeliveryProgress,
         settlement: Settlement,
         losses: Losses,
-        blocks: Callable[[bytes], bool],
     ) -> None:
         self._shelf = shelf
         self._queue = queue
         self._delivery_progress = delivery_progress
         self._settlement = settlement
         self._losses = losses
-        self._blocks = blocks
         self.parted = False
         """Whether the client has ever paused (set aside) a subscription."""
 
-    def set_aside(self, wanted: set[int], kept: Collection[int]) -> int:
-        """Pause the `wanted` subscriptions and resume all others; see `DurableSession.set_aside`."""
-        moved = self._take_back(self._shelf.numbers - wanted)
+    def set_aside(self, wanted: set[int], kept: Collection[int], blocks: Callable[[bytes], bool]) -> int:
+        """Pause the `wanted` subscriptions and resume all others; see `DurableSession.set_aside`.
+
+        `blocks` returns whether a notification for these packed subscription numbers blocks its publisher.
+        """
+        moved = self._take_back(self._shelf.numbers - wanted, blocks)
         newly = wanted - self._shelf.numbers
         if newly:
             self.parted = True
@@ -69,13 +66,13 @@ class UnreadSubscriptions:
     def _lose(self, entry: OwedNotification) -> None:
         self._losses.removed(entry, QUOTA, sent=False)
 
-    def _take_back(self, numbers: Collection[int]) -> int:
+    def _take_back(self, numbers: Collection[int], blocks: Callable[[bytes], bool]) -> int:
         """Move the notifications of these paused subscriptions back to the queue, and return their number."""
         if not numbers:
             return 0
         back = self._shelf.take_out(numbers)
         for one, own, again in back:
-            entry = self._queue.push(replace(one, numbers=own, blocks=self._blocks(own)))
+            entry = self._queue.push(replace(one, numbers=own, blocks=blocks(own)))
             self._delivery_progress.ready.append(entry.position)
             if again:
                 self._delivery_progress.flag(entry.position)
