@@ -55,18 +55,22 @@ class PastReader:
     def read(self, request: ReadPast) -> PastRead:
         """Return the next matching rows, or the reason why the output cannot be read now."""
         scan = self._scans.pop(request.reader, None)
+        if scan is not None and scan.request != request:
+            scan.close()
+            scan = None
         try:
-            if scan is None or scan.request != request:
-                scan = _Scan(self._disk, request)
+            scan = scan or _Scan(self._disk, request)
             read = scan.read()
         except _ReplacedError:
             return self.read(request)
         except (OutputError, OSError) as error:
             return PastRead(request.reader, error=str(error))
-        if read.offsets != request.end:
+        if read.offsets == request.end:
+            scan.close()
+        else:
             self._scans[request.reader] = scan
             if len(self._scans) > SCANS_KEPT:
-                self._scans.popitem(last=False)
+                self._scans.popitem(last=False)[1].close()
         return read
 
 
@@ -112,6 +116,10 @@ class _Scan:
                 batches.append(_columns(matching))
         self.request = request._replace(offsets=offsets)
         return PastRead(request.reader, tuple(batches), offsets, time_us, self._gone_us, self._lost_us, self._oldest_us)
+
+    def close(self) -> None:
+        """Free the open segments. Their generators refer to this scan, and a garbage collection may be hours away."""
+        self._merged = iter(())
 
     def _release_order(self, rows: pa.RecordBatch) -> _Keys:
         """Return ascending keys of (epoch, release time), as complex numbers, which numpy compares in that order."""

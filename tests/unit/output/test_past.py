@@ -1,6 +1,8 @@
 """The reader of the past, on real Parquet segments: order, payloads, paging and gaps."""
 
+import gc
 import random
+import weakref
 
 import msgspec
 import pytest
@@ -177,3 +179,21 @@ def test_row_groups_with_different_and_very_many_names_are_read(tmp_path, monkey
     reader = PastReader(output.disk)
     found = reads(lambda: reader, output.request("n >= 2000 or exists late", size=1 << 20))
     assert [row[4] for _, rows in found for row in rows] == written[2000:]
+
+
+def test_finished_replaced_and_evicted_scans_are_freed_without_a_garbage_collection(tmp_path, monkeypatch):
+    monkeypatch.setattr(past, "SCANS_KEPT", 1)
+    output = Output(tmp_path, epochs=(1,))
+    reader, request = PastReader(output.disk), output.request()
+    scans, read = weakref.WeakSet(), past._Scan.read
+    monkeypatch.setattr(past._Scan, "read", lambda scan: scans.add(scan) or read(scan))
+    gc.disable()
+    try:
+        for number in (1, 1, 2):
+            assert reader.read(request._replace(reader=number)).offsets != request.end
+            assert len(scans) == 1
+        for size in range(200, 1000, 100):  # some scans end with their last row, before their generators do
+            assert list(reads(lambda: reader, request._replace(reader=2, size=size)))
+            assert not scans
+    finally:
+        gc.enable()
