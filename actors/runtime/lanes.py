@@ -242,6 +242,7 @@ class Lanes:
         self._dirty.pop(link.peer, None)
         if link.dialling is not None:
             link.dialling.cancel()
+            link.dialling = None  # its traceback would keep the link and the unacknowledged messages in a cycle
         if link.protocol is not None:
             self._owners.pop(link.protocol, None)
             link.protocol.abort(reason)
