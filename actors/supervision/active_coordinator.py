@@ -22,7 +22,7 @@ from actors.storage.session_stores import delete_sessions
 from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
-from actors.supervision.processes import actor_options, leave, list_nodes
+from actors.supervision.processes import actor_class, actor_options, leave, list_nodes
 from actors.supervision.roles import RoleActor
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
@@ -169,7 +169,7 @@ class ActiveCoordinator:
         """Create a Ray actor that can become a broker process of any layer. Blocking."""
         writes_output = self._settings.output.path is not None
         options = actor_options(name, self._settings, self._own, on=node)
-        return ray.remote(RoleActor).options(**options).remote(writes_output)
+        return actor_class(RoleActor).options(**options).remote(writes_output)
 
     def _make_supervisor(self, shell: Shell, address: tuple[str, int]) -> RaySupervisor:
         """Record this process as the active coordinator, and return the supervisor for the broker processes."""
@@ -260,7 +260,7 @@ class ActiveCoordinator:
 
     @property
     def failures(self) -> list[str]:
-        return self._supervisor.failures
+        return list(self._supervisor.failures)
 
     async def end(self) -> None:
         """Let the connection points notify their clients of the shutdown, then stop all broker and spare processes."""

@@ -26,7 +26,15 @@ import ray
 from actors.logs import start_logging
 from actors.storage.lease import Candidate
 from actors.supervision.lock_succession import LockSuccession
-from actors.supervision.processes import actor_options, leave, node_address, node_id, nodes_alive, prepare_process
+from actors.supervision.processes import (
+    actor_class,
+    actor_options,
+    leave,
+    node_address,
+    node_id,
+    nodes_alive,
+    prepare_process,
+)
 from actors.supervision.standby import NAMES
 from actors.supervision.succession import Succession
 from cluster.config import Config, config_from
@@ -156,7 +164,7 @@ class CoordinatorActor:
         options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node, on=only)
         if not reserves_cpu:
             options["num_cpus"] = 0
-        return ray.remote(CoordinatorActor).options(**options).remote(*self._arguments)
+        return actor_class(CoordinatorActor).options(**options).remote(*self._arguments)
 
     async def stands_by(self) -> int:
         """Wait until this standby coordinator is ready to take over, and return its pid.

@@ -10,6 +10,7 @@ import os
 import platform
 import sys
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +60,15 @@ def actor_options(
         "scheduling_strategy": strategy,
         "enable_task_events": False,
     }
+
+
+@cache
+def actor_class(plain: type) -> Any:
+    """Return the Ray actor class for a class.
+
+    `ray.remote` makes a new class for each call, which this process and Ray's head then keep for ever.
+    """
+    return ray.remote(plain)
 
 
 def prepare_process(*, carries_data: bool = True) -> None:

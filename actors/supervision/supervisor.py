@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 import signal
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
@@ -25,6 +26,8 @@ from cluster.messages import Died, Loads, Peer, SpawnFailed
 
 STOP_S = 20.0
 """How long a stopping process may take to close its ports and finalise its output files before it is killed."""
+
+FAILURES_KEPT = 100
 
 LOADING_S, LEAST_S = 5.0, 0.1
 """A starting process counts as making progress if it uses more than LEAST_S of CPU time in LOADING_S."""
@@ -66,8 +69,8 @@ class RaySupervisor:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ended: set[tuple[Peer, int]] = set()  # killed on purpose, so their deaths are not logged
         self._closed = False
-        self.failures: list[str] = []
-        """Messages about the broker processes that failed to start or died, oldest first."""
+        self.failures: deque[str] = deque(maxlen=FAILURES_KEPT)
+        """Messages about the latest broker processes that failed to start or died, oldest first."""
         self.loaded = 0
         """A counter that increases whenever a starting process makes progress."""
 
@@ -186,7 +189,7 @@ class RaySupervisor:
                 reason = str(error).partition("\n")[0]
                 if (peer, incarnation) not in self._ended:
                     deaths.warning("%s has died: %s", peer, reason)
-                    self.failures = [*self.failures[-99:], f"{peer} has died: {reason}"]
+                    self.failures.append(f"{peer} has died: {reason}")
                 self._ended.discard((peer, incarnation))
                 self._shell.dispatch(Died(peer, incarnation, reason))
 

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from types import SimpleNamespace
 
+from ray.actor import ActorClass
+
+from actors.supervision.active_coordinator import ActiveCoordinator
+from actors.supervision.coordinator import CoordinatorActor
 from actors.supervision.processes import without_former_nodes
+from cluster.config import Config
 
 STORY = """
 import os, threading
@@ -47,3 +53,10 @@ def test_of_two_nodes_with_one_address_and_port_only_the_newer_counts():
     nodes = [{"NodeID": name, "NodeManagerAddress": "10.0.0.1", "NodeManagerPort": ports[name]} for name in ports]
     kept = without_former_nodes(nodes, lambda: {"old": 1, "new": 2, "other": 0})
     assert {node["NodeID"] for node in kept} == {"new", "other"}
+
+
+def test_starting_processes_adds_no_actor_classes_to_ray(monkeypatch):
+    monkeypatch.setattr(ActorClass, "_remote", lambda self, *_, **__: self)
+    coordinator = SimpleNamespace(_settings=Config(), _own=True, _arguments=(None, None, None, True))
+    for make, arguments in ((ActiveCoordinator._make_process, ("",)), (CoordinatorActor._make_standby, ("", True))):
+        assert make(coordinator, "first", *arguments) is make(coordinator, "second", *arguments)

@@ -172,8 +172,18 @@ async def test_a_start_that_fails_is_told_with_the_first_line_of_its_reason(benc
     bench.supervisor.spawn(PEER, 9, "")
     await bench.settle()
     assert bench.told == [SpawnFailed(PEER, 9, "port 7400 is taken")]
-    assert bench.supervisor.failures == ["matcher 3: port 7400 is taken"]
+    assert list(bench.supervisor.failures) == ["matcher 3: port 7400 is taken"]
     assert "last" not in bench.actor().calls, "nobody watches what never was"
+
+
+@going
+async def test_only_the_latest_failed_starts_are_kept(bench: Bench) -> None:
+    bench.starting = OSError("port 7400 is taken")
+    for incarnation in range(1, 111):
+        bench.supervisor.spawn(PEER, incarnation, "")
+    while len(bench.told) < 110:
+        await bench.settle()
+    assert len(bench.supervisor.failures) == 100
 
 
 @going
