@@ -73,6 +73,7 @@ MARKS_POLL_S = 0.01
 """The interval at which a recovering exit point checks whether the others have committed their rows to the store."""
 
 log = logging.getLogger("kittiwake")
+_malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc only; each CDLL creates a class
 
 
 def tidy_settings(config: Config) -> TidySettings:
@@ -418,6 +419,5 @@ def give_memory_back() -> None:
     pyarrow's pool and the C allocator cache it per thread, which would double an exit point's memory within an hour.
     """
     pa.default_memory_pool().release_unused()
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc only
-    if trim is not None:
-        trim(0)
+    if _malloc_trim is not None:
+        _malloc_trim(0)

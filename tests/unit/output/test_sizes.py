@@ -30,6 +30,7 @@ from cluster.output.verify import verify
 from cluster.output.write_ahead import read_wal, scan
 from tests.properties.disks import Dead, Disk
 from tests.properties.test_output import record
+from tests.sim.churn import cyclic_garbage
 from tests.unit.output.test_output import row
 from tests.written_rows import write_rows
 
@@ -402,3 +403,9 @@ def test_merging_does_not_keep_rows_far_beyond_the_retention_age(tmp_path: Path)
     tidying = Tidying(SlotLog(disk, 1, Claim("tidy", 1)), TidySettings(age_s=200, grace_s=0.0))
     assert tidying.step(NOW_S + 100)
     assert 100 <= NOW_S - log_on(disk).segments()[0].time_first_us / 1e6 <= 150
+
+
+def test_giving_memory_back_leaves_no_reference_cycles():
+    with cyclic_garbage() as garbage:
+        give_memory_back()
+    assert not garbage["ctypes.CDLL"]
