@@ -30,7 +30,7 @@ from actors.storage.session_tables import (
     Table,
     recover,
 )
-from cluster.connection_point.journal import Recovered, Write
+from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 
 FORMAT = 3
 """The version of the session database's format. Files of all earlier versions can still be opened."""
@@ -228,7 +228,8 @@ class SessionFiles:
         return self._opened().read() if self._path.exists() else Recovered([], [], [], [])
 
     def write(self, writes: Sequence[Write]) -> None:
-        self._opened().write(writes)
+        if not all(isinstance(write, RemovePublisher) for write in writes) or self._path.exists():
+            self._opened().write(writes)
 
     def close(self) -> None:
         if self._store is not None:

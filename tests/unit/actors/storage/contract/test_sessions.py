@@ -145,6 +145,15 @@ def test_an_open_file_does_not_collect_publishers_without_end(tmp_path, monkeypa
         assert 20 <= len(store.read().took) <= 40
 
 
+def test_deleting_a_publisher_creates_no_database(tmp_path):
+    with closing(session_store.SessionFiles(tmp_path, 0, 1024)) as store:
+        store.write([journal.RemovePublisher("p", 1)])
+        assert list(tmp_path.iterdir()) == []
+        store.write([Took("p", 1, 1)])
+        store.write([journal.RemovePublisher("p", 1)])
+        assert store.read() == EMPTY
+
+
 def test_the_oldest_dead_letters_are_deleted_at_the_limit(config):
     config = replace(config, durable=replace(config.durable, dead_letter_bytes=1024))
     letters = [b"%0127d" % n for n in range(40)]
