@@ -332,8 +332,9 @@ class ConnectionPoint:
             del self._table.by_client_id[session.client_id]
         parts.sessions.count()
         parts.publication_intake.disconnected(session)
-        has_will = parts.detached_publishers.has_pending(session.client_id)
-        parts.finished_publishers.disconnected(session, has_will=has_will)
+        if connection.is_mqtt:
+            has_will = parts.detached_publishers.has_pending(session.client_id)
+            parts.finished_publishers.disconnected(session, has_will=has_will)
         parts.run_tokens.release(session, everything=True)
         if session.durable is not None:
             parts.durable_sessions.detach(session, session.durable)

@@ -135,7 +135,9 @@ class PeerMessages:
             case CutDone():
                 parts.replays.cut_done(peer.slot, message)
             case PublishersFinished(publishers):
-                parts.notification_intake.discard_publishers(publishers)
+                # The receiver of a migrating session needs the watermarks to find the notifications that both queued.
+                if not parts.session_sender.underway:
+                    parts.notification_intake.discard_publishers(publishers)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
             case Relay():

@@ -11,8 +11,11 @@ An instance is *finished* when nothing can retransmit its publications:
 * All of its publications, including a will, are acknowledged, or were abandoned in a recovery.
 
 The connection point that had the session then sends PublishersFinished to all exit points, and the first exit point
-passes it on to all connection points. An announcement that is lost in a failure is not repeated. The entries then stay
-until their table's limit evicts them.
+passes it on to all connection points. A connection point ignores it while its durable sessions are migrating away.
+
+Deleting is an optimisation, so an announcement is never repeated. An instance's entries stay until their table's limit
+evicts them if its connection ended with a QoS 2 receipt, if its connection point crashed or left before the
+announcement, or if the announcement was lost in a failure.
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ DELAY_MS = 25_000
 New subscriptions need the instance's last sequence number for up to `FORGETTING_MS` (`valid/initial_delivery.py`).
 """
 PER_MESSAGE = 1000
+PER_SECOND = 5000
+"""Maximum instances announced at once, which happens every second. It spreads the work after a mass disconnection."""
 WAITING_MAX = 200_000
 """Maximum number of instances that wait for their announcement. Further ones are never announced."""
 
@@ -54,7 +59,7 @@ class FinishedPublishers:
 
     def disconnected(self, session: Session, *, has_will: bool) -> None:
         """Register the instance of a session's MQTT connection, which has ended."""
-        if not session.publications.is_mqtt or (session.publications.next_sequence is None and not has_will):
+        if session.publications.next_sequence is None and not has_will:
             return
         stored = None if session.durable is None else session.durable.mqtt
         if stored is None or all(receipt.instance != session.instance for receipt in stored.received.values()):
@@ -74,9 +79,10 @@ class FinishedPublishers:
         membership, view = self._membership, self._membership.view
         if not self._waiting or view is None or membership.next is not None or membership.recovering:
             return
-        finished, busy = [], detached_in_flight()
+        finished: list[Key] = []
+        busy = detached_in_flight()
         for instance, (ended_ms, connection_key) in self._waiting.items():
-            if self._clock.now_ms - ended_ms < DELAY_MS:
+            if self._clock.now_ms - ended_ms < DELAY_MS or len(finished) == PER_SECOND:
                 break
             if instance not in busy and not self._outcomes.is_orphaned(connection_key):
                 finished.append(instance)

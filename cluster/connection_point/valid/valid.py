@@ -381,9 +381,11 @@ class ValidPublications:
     def finish(self, publisher: str, instance: int) -> None:
         """Mark the publications of a finished publisher instance, none of which can still be in flight."""
         for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1)):
-            self._valid[key].is_final = True
-            if not self._valid[key].settled:  # the acknowledgement arrived after the publisher had disconnected
+            valid = self._valid[key]
+            # It is unsettled if the acknowledgement arrived after the publisher had disconnected.
+            if valid.saved and not valid.settled:  # one that was handed over must not return to the disk
                 self.settle(publisher, instance, key[2], key[2])
+            valid.settled = valid.is_final = True
 
     def expire(self, now_ms: int) -> int:
         """Remove up to EXPIRED_AT_ONCE expired publications; return how many were removed."""

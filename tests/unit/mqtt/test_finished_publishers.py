@@ -11,8 +11,11 @@ from cluster.connection_point import machine
 from cluster.connection_point.past import replays
 from cluster.connection_point.past.replay import FinishedLog
 from cluster.connection_point.publishing import finished_publishers
-from cluster.messages import EXIT_POINT, Peer
-from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
+from cluster.messages import EXIT_POINT, ClientBytes, ClientClosed, ClientConnected, ClientsMoved, Emptied, Peer, Send
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest, Will
+from cluster.wire import frames
+from cluster.wire.codec import encode_frame
 from tests.properties.mqtt_world import KeptClient, MqttWorld
 from tests.unit.mqtt.site import PERSISTENT, Site
 
@@ -90,6 +93,70 @@ def test_a_will_that_is_resent_after_a_long_wait_arrives_once(login):
     site.wait(5)
     assert site.assembly.roles[home].machine.counters["sent_again"] == 1
     assert watcher.messages() == [("air/gone", "gone")]
+
+
+def leave_slowly(site, held_back, meanwhile=lambda: None):
+    """Remove the second connection point, whose reports of the type `held_back` are lost for 40 s."""
+    assembly, instruct = site.assembly, site.assembly.instruct
+    departure = assembly.roles[assembly.connection_points()[1]].machine.parts.client_departure
+    assembly.instruct = lambda _, instructions: [
+        one for one in instructions if not (isinstance(one, Send) and isinstance(one.message, held_back))
+    ]
+    site.scale(connection_points=1)
+    site.wait(1)
+    meanwhile()
+    site.wait(40)
+    assert len(assembly.connection_points()) == 2
+    assembly.instruct = instruct
+    departure.see_emptied()
+    site.run_until(lambda: len(assembly.connection_points()) == 1)
+
+
+def test_a_message_that_is_published_during_a_slow_session_migration_arrives_once():
+    site = Site()
+    watcher = site.device("watcher", slot=1, **PERSISTENT)
+    watcher.say(SubscribePacket(1, (TopicRequest("air/#", 1),)), DisconnectPacket())
+    message = PublishPacket("air/1", b"once", 1, packet_id=1)
+    leave_slowly(site, ClientsMoved, lambda: site.device("sensor").say(message, DisconnectPacket()))
+    assert site.device("watcher", **PERSISTENT).messages() == [("air/1", "once")]
+
+
+def test_a_retained_message_that_was_handed_over_is_not_stored_again():
+    site = Site()
+    leaving = site.assembly.connection_points()[1]
+    sensor = site.device("sensor", slot=1)
+    sensor.say(encode(PublishPacket("air/1", b"1", retain=True), 5) + encode(DisconnectPacket(), 5))
+    leave_slowly(site, Emptied)
+    assert site.device("late", "air/#").messages() == [("air/1", "1")]
+    assert site.assembly.session_disks[leaving].read().valid == [], "a later process in this slot would restore it"
+
+
+def test_an_sdk_client_that_takes_over_an_mqtt_session_is_never_finished():
+    site = Site()
+    site.device("sensor", will=WILL, **PERSISTENT)
+    home = site.assembly.connection_points()[0]
+    hello = frames.Hello(frames.VERSION, "sensor", 42, 10, True)
+    for event in ClientConnected(99, "127.0.0.1"), ClientBytes(99, encode_frame(hello), 0), ClientClosed(99):
+        site.assembly.feed(home, event)  # it disconnects before Welcome, while the will is in flight
+    parts = site.assembly.roles[home].machine.parts
+    assert [session.instance for session in parts.table.sessions.values()] == [42]
+    assert ("sensor", 42) not in parts.finished_publishers._waiting
+
+
+def test_a_reconnect_storm_is_announced_over_several_seconds(monkeypatch):
+    monkeypatch.setattr(finished_publishers, "PER_SECOND", 2)
+    site = Site(output=OUTPUT)
+    site.device("watcher", "air/#")
+    devices = [site.device(f"sensor-{number}") for number in range(5)]
+    for device in devices:
+        device.say(PublishPacket("air/1", b"1"))
+    for device in devices:
+        device.drop()
+    counts = set()
+    for _ in range(150):
+        site.wait(0.2)
+        counts.add(len(tracked(site)["connection points"]))
+    assert counts == {5, 3, 1, 0}
 
 
 @pytest.fixture
