@@ -197,7 +197,7 @@ class ClientRequests:
             case frames.Moved(successor):
                 parts.fold_moves.moved(session, successor)
                 session.moved = True
-                parts.client_departure.see_emptied()
+                parts.client_departure.schedule_check()
             case frames.Hello():
                 raise Refusal("malformed", "a second Hello")
 

@@ -180,7 +180,7 @@ class ConnectionPoint:
                 for one in parts.journal.stored(upto):
                     if isinstance(one, DurableSession) and one.number in self._table.sessions:
                         self._table.touched[one.number] = self._table.sessions[one.number]
-                parts.client_departure.see_emptied()
+                parts.client_departure.schedule_check()
             case WritesWait(cause):
                 parts.journal.waits_for = cause
             case JournalRestored(memory, now_us):
@@ -245,6 +245,7 @@ class ConnectionPoint:
         parts.contexts.step()
         if parts.interest.is_busy:
             parts.interest.step()
+        parts.client_departure.step()
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)
@@ -345,7 +346,7 @@ class ConnectionPoint:
             parts.replays.forget(session)
             parts.folds.forget(session)
         parts.takeovers.report_closed(session)
-        parts.client_departure.see_emptied()
+        parts.client_departure.schedule_check()
 
     def _publish_will(self, connection: Connection) -> None:
         """Publish the client's MQTT will, unless the client disconnected cleanly or its user has been removed."""

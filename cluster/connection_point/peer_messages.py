@@ -266,7 +266,7 @@ class PeerMessages:
                 parts.session_receiver.received(sender, content)
             case _:
                 parts.validity.received(sender, content, leaving=parts.client_departure.moving is not None)
-        parts.client_departure.see_emptied()
+        parts.client_departure.schedule_check()
 
     def _explained(self, question: Explain) -> Explained:
         session = self._table.sessions.get(question.client & SESSION_MASK)

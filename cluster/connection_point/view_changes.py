@@ -85,7 +85,7 @@ class ViewChanges:
         """Notify the parts that depend on the current or the next cluster membership view."""
         self._parts.interest.view_changed()
         self._parts.initial_delivery.look_about()
-        self._parts.client_departure.see_emptied()
+        self._parts.client_departure.schedule_check()
 
     # Recovery ----------------------------------------------------------------------------------------------------
 
@@ -136,4 +136,4 @@ class ViewChanges:
         parts.publication_intake.send_again()
         parts.validity.go_on()
         parts.subscription_intake.ask_for_valid()
-        parts.client_departure.see_emptied()
+        parts.client_departure.schedule_check()

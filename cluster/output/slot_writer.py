@@ -197,7 +197,8 @@ class SlotWriter:
         """Delete the watermarks of finished publishers, once the rows that were appended so far are sealed."""
         with self._mutex:
             has_rows = self.open_bytes or self._closed
-            self._finished += [key for key in finished if has_rows or key in self._marks.upto]
+            if len(self._finished) < MARKS_REMEMBERED:  # nothing is sealed while object storage is unavailable
+                self._finished += [key for key in finished if has_rows or key in self._marks.upto]
 
     def _write_names(self, record: Names) -> None:
         position = self._names_file.position

@@ -42,16 +42,16 @@ def let_go_by_the_first(replace: Replace) -> None:
 
 @mutant("a client that has moved is let go at once", seeds=10, scenario="moves")
 def let_go_at_once(replace: Replace) -> None:
-    original = ClientDeparture.see_emptied
+    original = ClientDeparture.schedule_check
 
-    def see_emptied(self: ClientDeparture) -> None:
+    def schedule_check(self: ClientDeparture) -> None:
         for number, session in self._table.sessions.items():
             if session.moved and not session.arrived:
                 session.arrived = True
                 self._table.touched[number] = session
         original(self)
 
-    replace(ClientDeparture, "see_emptied", see_emptied)
+    replace(ClientDeparture, "schedule_check", schedule_check)
 
 
 # Durable sessions over connections and restarts ---------------------------------------------------------------------

@@ -95,7 +95,7 @@ KNOWN = {
     "switch-overtakes-batch": 2,
     "switch-with-the-first-connection-point": 36,
     "taken-by-both": 1,
-    "taken-without-asking": 196,
+    "taken-without-asking": 29,
     "timers-not-made-from-rows": 2,
     "valid-in-context-given-again": 7,
     "valid-not-restored": 23,

@@ -29,6 +29,7 @@ Each file uses only those above it:
     shelf                the notifications of subscriptions that the client has set aside
     unread               moves notifications between the queue and the shelf
     marks                deduplication for a session that has moved to another home
+    recent_publishers    the publishers whose marks a session takes along when it moves
     state                the serialised session state
     session              `DurableSession`, the facade over the files above
     resident_sessions    the durable sessions of one connection point

@@ -29,6 +29,7 @@ from cluster.connection_point.durable.losses import Losses
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.places import RESERVED, Places
 from cluster.connection_point.durable.queue import SharedUsage, UnsettledQueue
+from cluster.connection_point.durable.recent_publishers import RecentPublishers
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.shelf import Shelf
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
@@ -101,6 +102,7 @@ class DurableSession(SessionQueue):
         """The slot of the connection point that the session is moving to. `frozen` is set once this is on disk."""
         self.frozen = False
         self.marks: SessionMarks | None = None
+        self.publishers = RecentPublishers()
         self.is_owned = False
         """Whether the session has ever belonged to a user.
 
@@ -156,6 +158,7 @@ class DurableSession(SessionQueue):
         session.context = state.context
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
         session.frozen = state.frozen_to is not None
+        session.publishers.inherit(state.publishers)
         if state.moved:
             session.marks = SessionMarks(saved.marks)
         queue.next = state.next_position
@@ -625,6 +628,7 @@ class DurableSession(SessionQueue):
         self._settlement.max_deliver = state.max_deliver
         self.name, self.receives = state.name, state.receives
         self.mqtt = state.mqtt
+        self.publishers.inherit(state.publishers)
         self.is_owned = self.is_owned or state.owned
         self._losses.unreported = dict(state.untold)
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
@@ -668,14 +672,23 @@ class DurableSession(SessionQueue):
         self._journal.write(SaveMark(self.number, *origin, sequence))
         return True
 
+    def received_from(self, publishers: Iterable[tuple[str, int]]) -> None:
+        """Record the publishers of new notifications, whose watermarks the session would need after a migration."""
+        if self.publishers.add(publishers):
+            self.save()
+
     def restart_mark_expiry(self) -> None:
         """Restart the expiry timer of the deduplication state, because a recovery retransmits publications."""
+        self.publishers.since_ms = None
         if self.marks is not None:
             self.marks.since_ms = None
 
     def expire_marks(self, now_ms: int, away_ms: int) -> None:
         """Delete a migrated session's deduplication state once it has expired; see `marks.py`."""
-        if self.marks is not None and self.frozen_to is None and self.marks.over(now_ms, away_ms):
+        if self.frozen_to is not None:
+            return
+        self.publishers.tick(now_ms, away_ms)
+        if self.marks is not None and self.marks.over(now_ms, away_ms):
             self.marks = None
             self._journal.write(ForgetMarks(self.number))
             self.save()
@@ -726,6 +739,7 @@ class DurableSession(SessionQueue):
             mqtt=self.mqtt,
             context=self.context,
             context_valid=sorted(self.context_valid),
+            publishers=self.publishers.listed(),
         )
 
     def on_disk(self, receipt: Any) -> None:

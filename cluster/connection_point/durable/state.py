@@ -46,6 +46,8 @@ class SavedState(msgspec.Struct, array_like=True):
     mqtt: MqttState | None = None
     context: dict[str, bool | int | float | str] = {}
     context_valid: list[int] = []
+    publishers: list[tuple[str, int]] | None = None
+    """The publisher instances that the session has recently received from; None if they are unknown or too many."""
 
     @property
     def sent(self) -> int:

@@ -55,6 +55,7 @@ class ClientDeparture:
         self._changes = changes
         self._validity = validity
         self._session_sender: SessionSender | None = None
+        self._is_due = False
         self._stays = False
         """Whether the departure was cancelled too late to stop the migration of the durable sessions."""
         self.moving: list[str] | None = None
@@ -92,7 +93,7 @@ class ClientDeparture:
             ordinary = [number for number, session in self._table.sessions.items() if session.durable is None]
             self._to_ask = deque((number, place) for place, number in enumerate(ordinary))
             self._going = {}
-        self.see_emptied()
+        self._advance()
 
     def tick(self) -> None:
         """Ask more clients to move, in case earlier ones have timed out."""
@@ -134,12 +135,22 @@ class ClientDeparture:
     def ended(self, session: Session) -> None:
         """Remove an ended durable session from the migration."""
         self.session_sender.ended(session)
-        self.see_emptied()
+        self.schedule_check()
 
-    def see_emptied(self) -> None:
-        """Advance the departure, and report to the coordinator when clients have moved or none remain."""
+    def schedule_check(self) -> None:
+        """Schedule a check of the departure for the end of the round. A check per event would take quadratic time."""
         if self._stays and not self.session_sender.underway:
             self._stays, self.moving = False, None
+        self._is_due = self.moving is not None
+
+    def step(self) -> None:
+        """Advance the departure if a session, a subscription change or a disk write has changed in this round."""
+        if self._is_due:
+            self._advance()
+
+    def _advance(self) -> None:
+        """Ask more clients to move, and report to the coordinator when clients have moved or none remain."""
+        self._is_due = False
         if self.moving is None or self._stays:
             return
         if self._to_ask:

@@ -146,8 +146,7 @@ class SessionReceiver:
             # The data is still being written, or the session is coming back before its departure has been confirmed.
             self._answer(sender, handover, client_id, "busy")
             return True
-        self._taken[client_id] = sender, handover
-        self._notify_coordinator()
+        self._report_taken(client_id, sender, handover)
         return True
 
     def _bring(self, sender: int, message: BringSession) -> None:
@@ -230,13 +229,14 @@ class SessionReceiver:
                 if not initial.asking:
                     self._validity.ask(durable.number, initial)  # the matchers already have the subscription
         durable.is_known_here = False
-        self._taken[client_id] = arrival.source, arrival.handover
-        self._notify_coordinator()
+        self._report_taken(client_id, arrival.source, arrival.handover)
 
-    def _notify_coordinator(self) -> None:
-        self._notified_ms = self._clock.now_ms
-        for client_id in self._taken:
-            self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
+    def _report_taken(self, client_id: str, source: int, handover: int) -> None:
+        """Notify the coordinator that a session is now stored here. `tick` repeats that until it is confirmed."""
+        if not self._taken:
+            self._notified_ms = self._clock.now_ms
+        self._taken[client_id] = source, handover
+        self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
     def home_known(self, message: HomeFound) -> None:
         """Let the source delete a migrated session, once the coordinator has recorded that it is now stored here."""
@@ -289,4 +289,5 @@ class SessionReceiver:
             elif arrival.held and not arrival.is_refused and self._must_refuse(arrival):
                 self._report_held(client_id, arrival)  # or two departing connection points could deadlock
         if self._taken and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
-            self._notify_coordinator()
+            self._notified_ms = now_ms
+            self._out += [Send(COORDINATOR_PEER, DurableMoved(client_id)) for client_id in self._taken]

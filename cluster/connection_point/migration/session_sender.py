@@ -6,8 +6,8 @@
                no slices and serves as a barrier.
     freezing   The view change has ended. All earlier notifications have arrived here, and the receiver gets all later
                ones. The sender stops accepting notifications for the sessions, and persists that decision.
-    handing    The sender disconnects the clients and sends each session's data. It includes the publisher watermarks,
-               which the receiver uses to drop duplicates.
+    handing    The sender disconnects the clients and sends each session's data. It includes the watermarks of the
+               session's recent publishers, which the receiver uses to drop duplicates.
     (gone)     The receiver has persisted the data, and the coordinator has recorded it as the session's home.
 
 A migration can be cancelled before freezing, and always completes afterwards: if either side restarts, the sender
@@ -192,7 +192,9 @@ class SessionSender:
         assert hand.receiver is not None, "a frozen session without a receiver"
         durable = hand.session.as_durable
         state, deliveries, entries = durable.handed()
-        marks = [(*origin, upto) for origin, upto in (self._marks if durable.marks is None else durable.marks).items()]
+        known, recent = self._marks if durable.marks is None else durable.marks, durable.publishers.listed()
+        needed = known.items() if recent is None else [(origin, known.upto(origin)) for origin in recent]
+        marks = [(*origin, upto) for origin, upto in needed if upto]
         encoded, folds, replays = (
             msgspec.msgpack.encode(entries),
             moved_folds(hand.session),

@@ -351,7 +351,7 @@ class SubscriptionIntake:
             if initial is not None and not initial.asking:
                 self._validity.ask(change.session, initial)
         self._changes.report_if_rebuilt()
-        self._client_departure.see_emptied()
+        self._client_departure.schedule_check()
 
     def ask_for_valid(self) -> None:
         """After a recovery, resume the delivery of retained publications to subscriptions that had not received them

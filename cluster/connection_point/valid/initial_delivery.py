@@ -142,6 +142,7 @@ class InitialDelivery:
             for key in self._note_settled((*given, *passed)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(Took(*key, self._watermarks.upto(key)))
+            durable.received_from((one.publisher, one.instance) for one in (*given, *passed) if not one.is_final)
             for one in (*given, *passed):
                 if one.settled and not one.is_final:
                     durable.mark((one.publisher, one.instance), one.sequence)

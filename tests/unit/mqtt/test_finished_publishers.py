@@ -108,7 +108,7 @@ def leave_slowly(site, held_back, meanwhile=lambda: None):
     site.wait(40)
     assert len(assembly.connection_points()) == 2
     assembly.instruct = instruct
-    departure.see_emptied()
+    departure.schedule_check()
     site.run_until(lambda: len(assembly.connection_points()) == 1)
 
 

@@ -48,10 +48,14 @@ def next_view(*access_points: int, connection_points: tuple[int, ...] = (0,)) ->
     return view(2, access_points=access_points, connection_points=connection_points)
 
 
-def tell(edge: Edge, message: Message, peer: Peer = COORDINATOR_PEER) -> list[tuple[Peer, str]]:
+def tell(
+    edge: Edge, message: Message, peer: Peer = COORDINATOR_PEER, *, drains: bool = False
+) -> list[tuple[Peer, str]]:
     """Deliver a message from `peer`; return the (recipient, message) pairs sent in response."""
     edge.sent.clear()
     edge.feed(Received(peer, message))
+    if drains:
+        edge.drain()
     return kinds(edge)
 
 
@@ -199,6 +203,7 @@ def test_clients_are_asked_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> N
     edge.say(clients[1], publish(1))
     assert asked_now() == []
     edge.say(large, frames.Moved())
+    edge.drain()
     assert asked_now() == [1, 2, 4], "as many as there is room for, of those who are there"
     edge.pass_ms(1000)
     assert asked_now() == []
@@ -237,7 +242,7 @@ def test_it_is_empty_when_the_last_client_has_gone_and_its_subscriptions_with_it
     out = edge.to_peers()
     assert not any(isinstance(message, Emptied) for _, message in out)
     (change,) = [message for _, message in out if isinstance(message, ChangeSubscriptions)]
-    assert tell(edge, Changed([change.changes[0].change], 99), AP0) == [(COORDINATOR_PEER, "Emptied")]
+    assert tell(edge, Changed([change.changes[0].change], 99), AP0, drains=True) == [(COORDINATOR_PEER, "Emptied")]
 
 
 def test_where_nobody_is_it_is_empty_at_once() -> None:
@@ -248,7 +253,7 @@ def test_where_nobody_is_it_is_empty_at_once() -> None:
 def test_those_that_stay_are_disconnected_in_the_end() -> None:
     edge, (client,) = logged_in(1)
     tell(edge, MoveClients(["host:1"], 1))
-    assert (COORDINATOR_PEER, "Emptied") in tell(edge, Drain())
+    assert (COORDINATOR_PEER, "Emptied") in tell(edge, Drain(), drains=True)
     assert edge.bye(client).code == "shutdown"
 
 
@@ -282,7 +287,7 @@ def test_a_leaver_goes_when_all_it_sent_is_taken() -> None:
     edge, _ = logged_in(0, slot=1)
     tell(edge, MoveClients(["host:1"], 1))
     tell(edge, prepare(next_view(0)))
-    tell(edge, Commit(2))
+    tell(edge, Commit(2), drains=True)
     out = edge.feed(Received(COORDINATOR_PEER, Retire(2)))
     assert out == [Send(COORDINATOR_PEER, Settled(2)), Flush()]
 

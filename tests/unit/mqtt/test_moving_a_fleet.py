@@ -1,0 +1,57 @@
+"""Removing a connection point takes work in proportion to its persistent sessions, and duplicates nothing."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.config import Durable
+from cluster.connection_point.durable.recent_publishers import LISTED_MAX
+from cluster.messages import DurableMoved, Send
+from cluster.mqtt.packets import PublishPacket
+from tests.unit.mqtt.site import PERSISTENT, Site
+
+DEVICES = LISTED_MAX + 4
+
+
+def move_all(site):
+    """Remove the second connection point, and return the publishers in each moved session's watermarks."""
+    site.scale(connection_points=1)
+    site.run_until(lambda: len(site.assembly.connection_points()) == 1)
+    (peer,) = site.assembly.connection_points()
+    sessions = site.assembly.roles[peer].machine.parts.table.sessions.values()
+    moved = [one for one in sessions if one.durable is not None and one.durable.marks is not None]
+    return {one.client_id: {name for (name, _), _ in one.durable.marks.items()} for one in moved}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_session_takes_only_the_watermarks_of_its_own_publishers(restarts):
+    site, reports = Site(), []
+    site.device("backend", "air/#", slot=1, **PERSISTENT)
+    for number in range(DEVICES):
+        device = site.device(f"d{number}", f"cmd/{number}", slot=1, **PERSISTENT)
+        device.say(PublishPacket(f"air/{number}", b"1", 1, packet_id=2))
+    site.device("operator").say(PublishPacket("cmd/0", b"on", 1, packet_id=1))
+    if restarts:
+        site.crash(site.assembly.connection_points()[1])
+        site.wait(3)
+
+    def count(_, instructions):
+        reports.extend(one for one in instructions if isinstance(one, Send) and isinstance(one.message, DurableMoved))
+        return instructions
+
+    site.assembly.instruct = count
+    marks = move_all(site)
+    assert marks.pop("backend") >= {f"d{number}" for number in range(DEVICES)}
+    assert marks == {f"d{number}": set() for number in range(DEVICES)} | {"d0": {"operator"}}
+    assert len(reports) < 3 * DEVICES
+
+
+def test_a_session_lists_a_publisher_for_one_or_two_periods():
+    site = Site(durable=Durable(publisher_away_s=4))
+    site.device("device", "cmd/#", slot=1, **PERSISTENT)
+    for number in range(DEVICES):
+        site.device(f"early{number}").say(PublishPacket("cmd/0", b"on", 1, packet_id=1))
+    site.wait(11)
+    site.device("late").say(PublishPacket("cmd/0", b"off", 1, packet_id=1))
+    site.wait(2)
+    assert move_all(site) == {"device": {"late"}}
