@@ -65,6 +65,9 @@ SETTINGS = {
     "RAY_event_stats_print_interval_ms": "86400000",
     # Ray would log several kilobytes for each process that starts or ends.
     "RAY_BACKEND_LOG_LEVEL": "warning",
+    # The control service keeps a record of each process that has ended.
+    "RAY_maximum_gcs_destroyed_actor_cached_count": "1000",
+    "RAY_maximum_gcs_dead_worker_cached_count": "1000",
 }
 """Default environment variables for Ray's processes. A Ray version ignores those that it does not know."""
 NODE_S = 30.0

@@ -135,7 +135,7 @@ class WorkerLogs:
 
     def _empty_long_logs(self) -> None:
         """Empty Ray's own log files at FILE_BYTES. Ray's processes append to them, so they continue at the start."""
-        for path in self._folder.iterdir():
+        for path in self._folder.rglob("*"):
             if not _OUTPUT.match(path.name) and path.stat().st_size >= FILE_BYTES and path.is_file():
                 os.truncate(path, 0)
 
