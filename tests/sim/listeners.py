@@ -288,7 +288,11 @@ class Listeners:
         if not self.present:
             return
         self._bursts = 0
-        until_ms = self.world.now_ms + (self.world.plan.config.folding.grace_ms or 0) + QUIET_MS
+        # After a restart, `silent` gives devices as long to reconnect as the outage has lasted.
+        outages_us = max(
+            (sum(end - begin for begin, end, _ in log.pauses) for log in self.logs.all.values()), default=0
+        )
+        until_ms = self.world.now_ms + (self.world.plan.config.folding.grace_ms or 0) + outages_us // 1000 + QUIET_MS
         self.world.settle("all is due", lambda: self.settle() and self.world.now_ms >= until_ms)
         for one in self.present:
             self._check_present(one)
