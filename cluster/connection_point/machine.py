@@ -281,7 +281,8 @@ class ConnectionPoint:
             parts.publication_intake.credit.drop_idle_budgets()
             parts.filter_work.tidy()
             parts.finished_publishers.announce(parts.detached_publishers.instances)
-            if not self._membership.recovering:
+            # A migration needs the state until its end, to find the notifications that both sides have queued.
+            if not self._membership.recovering and not parts.session_sender.underway:
                 parts.resident_sessions.expire_marks(now_ms)
         self._clock.now_ms = now_ms
         parts.channel.tick()

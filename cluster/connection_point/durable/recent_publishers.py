@@ -5,7 +5,8 @@ something that the session already has. Without this list, each session would ta
 watermarks along, and moving 5,000 devices that publish and subscribe would write 25 million rows.
 
 A publisher stays listed for at least `durable.publisher_away_s` after its last publication and after the last recovery
-or restart. `marks.py` explains why that is long enough.
+or restart. `marks.py` explains why that is long enough. To that end, time is divided into periods of that length, and
+the list covers the current and the previous one. No period ends while the session is migrating.
 """
 
 from __future__ import annotations
@@ -47,9 +48,11 @@ class RecentPublishers:
         self._previous = self._previous.union(listed or ()) if is_known and self._previous is not None else None
         self.since_ms = None
 
-    def tick(self, now_ms: int, period_ms: int) -> None:
-        """Start a new period if the current one is over."""
+    def tick(self, now_ms: int, period_ms: int) -> bool:
+        """Start a new period if the current one is over, and return whether that changes `listed` from None."""
+        was_unknown = self._previous is None
         if self.since_ms is None:
             self.since_ms = now_ms
         elif now_ms - self.since_ms > period_ms:
             self._previous, self._current, self.since_ms = self._current, set(), now_ms
+        return was_unknown and self._previous is not None

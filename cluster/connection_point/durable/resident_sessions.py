@@ -97,7 +97,7 @@ class ResidentSessions:
             session.restart_mark_expiry()
 
     def expire_marks(self, now_ms: int) -> None:
-        """Delete the deduplication state of sessions that moved here long ago. Must not be called during a recovery."""
+        """Delete the sessions' expired deduplication state. Must not be called during a recovery or a migration."""
         for session in self._sessions.values():
             session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
 

@@ -684,10 +684,11 @@ class DurableSession(SessionQueue):
             self.marks.since_ms = None
 
     def expire_marks(self, now_ms: int, away_ms: int) -> None:
-        """Delete a migrated session's deduplication state once it has expired; see `marks.py`."""
+        """Expire the session's recent publishers, and the watermarks that it has from a migration (`marks.py`)."""
         if self.frozen_to is not None:
             return
-        self.publishers.tick(now_ms, away_ms)
+        if self.publishers.tick(now_ms, away_ms):
+            self.save()  # or an idle session would need all watermarks again after each restart
         if self.marks is not None and self.marks.over(now_ms, away_ms):
             self.marks = None
             self._journal.write(ForgetMarks(self.number))

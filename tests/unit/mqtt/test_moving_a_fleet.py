@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from cluster.config import Durable
+from cluster.connection_point.durable import recent_publishers
 from cluster.connection_point.durable.recent_publishers import LISTED_MAX
-from cluster.messages import DurableMoved, Send
-from cluster.mqtt.packets import PublishPacket
+from cluster.messages import ClientsMoved, DurableMoved, Send
+from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
 from tests.unit.mqtt.site import PERSISTENT, Site
 
 DEVICES = LISTED_MAX + 4
@@ -55,3 +56,38 @@ def test_a_session_lists_a_publisher_for_one_or_two_periods():
     site.device("late").say(PublishPacket("cmd/0", b"off", 1, packet_id=1))
     site.wait(2)
     assert move_all(site) == {"device": {"late"}}
+
+
+def test_a_shorter_list_survives_a_restart_of_an_idle_session(monkeypatch):
+    monkeypatch.setattr(recent_publishers, "LISTED_MAX", 0)
+    site = Site(durable=Durable(publisher_away_s=2))
+    site.device("device", "cmd/#", slot=1, **PERSISTENT)
+    site.device("operator").say(PublishPacket("cmd/0", b"on", 1, packet_id=1))
+    site.wait(7)
+    site.crash(site.assembly.connection_points()[1])
+    site.wait(3)
+    assert move_all(site) == {"device": set()}
+
+
+def test_a_migration_that_outlasts_both_periods_duplicates_nothing():
+    site = Site(durable=Durable(publisher_away_s=2))
+    site.device("device", slot=1, **PERSISTENT).say(SubscribePacket(1, (TopicRequest("cmd/#", 1),)))
+    site.assembly.instruct = lambda _, instructions: [
+        one for one in instructions if not (isinstance(one, Send) and isinstance(one.message, ClientsMoved))
+    ]
+    site.scale(connection_points=1)
+    site.wait(1)
+    site.device("operator").say(PublishPacket("cmd/0", b"on", 1, packet_id=1))  # both connection points queue it
+    site.wait(7)
+    site.assembly.instruct = lambda _, instructions: instructions
+    site.run_until(lambda: len(site.assembly.connection_points()) == 1)
+    (peer,) = site.assembly.connection_points()
+    assert site.assembly.roles[peer].machine.parts.resident_sessions.find("device").unsettled == 1
+
+
+def test_the_retained_messages_of_other_devices_add_no_watermarks():
+    site = Site()
+    for number in range(DEVICES):
+        site.device(f"d{number}").say(PublishPacket(f"state/{number}", b"1", 1, retain=True, packet_id=1))
+    site.device("device", "state/0", slot=1, **PERSISTENT)
+    assert move_all(site) == {"device": {"d0"}}
