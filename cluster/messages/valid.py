@@ -151,6 +151,8 @@ class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
     query: int
     higher: list[tuple[str, KeyHolder]]
+    may_have_copy: bool = False
+    """Whether a deleted publication may have been handed over to a peer, so that the request must be repeated."""
 
 
 AboutValid = (

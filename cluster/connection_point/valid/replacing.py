@@ -31,6 +31,8 @@ Why exactly one publication wins, and the right one:
   undecided publications. After a recovery or a membership change, all pending requests are sent again.
 * A departing connection point hands over its publications once its own claims are complete. The receiver claims them
   with their existing versions, and keeps only those that the source still has, so a replaced one cannot reappear.
+* A claim can reach the receiver before the handover does, and the source after the receiver's check. A source that
+  deletes a publication therefore has the claim repeat its ReplaceValid, which then finds the receiver's copy.
 
 Subscribers may still receive live publications from different publishers in different orders.
 """
@@ -101,6 +103,8 @@ class Claim:
 
     A paused attempt polls its peers.
     """
+    must_repeat: bool = False
+    """Whether a peer has deleted a publication that it may have handed over, so that all peers are asked again."""
 
 
 class Replacing:
@@ -139,6 +143,8 @@ class Replacing:
         self.now_ms = 0
         self.last = 0
         """The number of the most recent attempt to replace retained publications (claim)."""
+        self.has_handed_over = False
+        """Whether this process has ever sent its retained publications to a peer."""
         self.withdrawals = 0
         """The number of incomplete attempts to withdraw a key's retained publication."""
 
@@ -234,6 +240,7 @@ class Replacing:
 
     def _replace(self, claim: Claim) -> None:
         """Start a replacement's second phase, in which peers delete older versions. The new ones must be on disk."""
+        claim.must_repeat = False
         if not self._question(claim):
             self._complete(claim)
 
@@ -340,6 +347,8 @@ class Replacing:
     def _complete(self, claim: Claim) -> None:
         self._queries.pop(claim.query, None)
         del self._claims[claim.number]
+        for key, version in claim.decided.items():  # an older publication may have been handed over meanwhile
+            self._store.forget(key, version, claim.keys[key])
         for origin in _origins(claim):
             self._pending[origin].remove(claim.number)
             if not self._pending[origin]:
@@ -373,7 +382,7 @@ class Replacing:
                     if not claim.waiting:
                         self._decide(claim)
             case ReplaceValid(query, claims):
-                higher = []
+                higher, count = [], len(self._store)
                 for key, version, publisher, instance, sequence in claims:
                     self._hear(version)
                     for number in self._restricted.get(key, ()):
@@ -381,14 +390,16 @@ class Replacing:
                     holder = self._give_way(key, version, (publisher, instance, sequence))
                     if holder is not None:
                         higher.append((key, msgspec.structs.replace(holder, payload=b"")))
-                self._send_written(sender, ReplacedValid(query, higher))
-            case ReplacedValid(query, higher):
+                may_have_copy = self.has_handed_over and len(self._store) < count
+                self._send_written(sender, ReplacedValid(query, higher, may_have_copy))
+            case ReplacedValid(query, higher, may_have_copy):
                 claim = self._answered(query, sender)
                 if claim is not None:
+                    claim.must_repeat |= may_have_copy
                     for key, holder in higher:
                         self._beaten(claim, key, holder)
                     if claim.query and not claim.waiting:
-                        self._complete(claim)
+                        (self._replace if claim.must_repeat else self._complete)(claim)
 
     def _contest(self, keys: list[str], places: list[Key]) -> list[str]:
         """Detect conflicts when one publisher is replacing the same keys both here and at a peer.

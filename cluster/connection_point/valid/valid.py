@@ -283,6 +283,8 @@ class ValidPublications:
             if key[:2] == by[:2] and key[2] < by[2]:
                 self.remove(key)
                 self.followed.add(key)
+            elif 0 < self._valid[key].version < version:  # it is being handed over
+                self.remove(key)
 
     def is_followed(self, name: str, key: Key) -> bool:
         """Return whether the store has a later publication from the same publisher under the replacing key `name`."""

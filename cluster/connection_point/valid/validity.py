@@ -475,6 +475,7 @@ class Validity:
         self._next_query += 1
         handover.query = self._next_query
         publications = [outward(key, kept, self.now_ms) for key, kept in handover.chunk]
+        self.replacing.has_handed_over = True
         self._send_all([handover.receiver], TakeValid(handover.query, publications))
 
     def _taken(self, sender: int, answer: TakenValid) -> None:
