@@ -177,7 +177,8 @@ class Client:
         self.acknowledged = 0
         self.desired: dict[int, tuple[str, str]] = {}  # number -> filter, policy
         self.wants_valid: set[int] = set()  # subscription numbers
-        self._withdrawals: dict[int, list[Publication]] = {}  # by request
+        self._withdrawals: dict[int, tuple[int, list[Publication]]] = {}  # request -> stamp, publications
+        self.unanswered_for_any_instance: dict[int, tuple[int, int]] = {}  # Unpublish request -> sequence, stamp
         self.withdrawn_keys: list[tuple[str, int, int]] = []  # key, stamps of request and answer
         self._keys_withdrawn: dict[int, int] = {}  # request -> place in withdrawn_keys
         self._next_number = 0
@@ -294,7 +295,9 @@ class Client:
         for one in publications:
             if one.withdrawal == NEVER:
                 one.withdrawal = stamp
-        self._withdrawals[request] = publications
+        self._withdrawals[request] = stamp, publications
+        if instance is None:
+            self.unanswered_for_any_instance[request] = sequence, stamp
         self._send(frames.Unpublish(request, instance, sequence))
 
     def unpublish_key(self, key: str) -> None:
@@ -304,7 +307,7 @@ class Client:
         stamp = self._note(f"{self.name} unpublishes the key {key!r}")
         self._keys_withdrawn[request] = len(self.withdrawn_keys)
         self.withdrawn_keys.append((key, stamp, NEVER))
-        self._withdrawals[request] = []
+        self._withdrawals[request] = stamp, []
         self._send(frames.Unpublish(request, None, 0, key))
 
     def subscribe(self, text: str, policy: str, *, broken: bool, valid: bool = False) -> None:
@@ -470,8 +473,9 @@ class Client:
         raise NotImplementedError
 
     def _answered(self, request: int, code: str) -> None:
-        withdrawn = self._withdrawals.pop(request, None)
-        if withdrawn is not None:
+        if request in self._withdrawals:
+            sent, withdrawn = self._withdrawals.pop(request)
+            self.unanswered_for_any_instance.pop(request, None)
             stamp = self._note(f"{self.name} has {code} for unpublishing {[f'#{one.number}' for one in withdrawn]}")
             require(code == "done", f"{self.name}: unpublishing ended with {code}")
             place = self._keys_withdrawn.pop(request, None)
@@ -479,7 +483,7 @@ class Client:
                 self.withdrawn_keys[place] = (*self.withdrawn_keys[place][:2], stamp)
             for one in withdrawn:
                 # An Unpublish for all instances of a publisher may overtake an unacknowledged publication.
-                if one.withdrawn == NEVER and NEVER < one.acknowledged < one.withdrawal:
+                if one.withdrawn == NEVER and NEVER < one.acknowledged < sent:
                     one.withdrawn = stamp
             return
         require(request in self._requests, f"{self.name}: an answer to {request}, which is not pending")

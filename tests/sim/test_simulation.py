@@ -11,6 +11,7 @@ import pytest
 
 from cluster.messages import COORDINATOR_PEER, Instruction, Persist
 from tests.selection import seeds, slow
+from tests.sim.client import NEVER
 from tests.sim.run import play
 from tests.sim.world import World
 
@@ -88,6 +89,33 @@ def test_a_crashed_coordinator_writes_nothing_more_in_the_same_step() -> None:
     writes: list[Instruction] = [Persist(b"first", None), Persist(b"second", None)]
     assert len(world.assembly.instruct(COORDINATOR_PEER, writes)) < len(writes)
     assert world.assembly.instruct(COORDINATOR_PEER, [Persist(b"third", None)]) == []
+
+
+def test_a_coordinator_that_crashes_in_an_idle_cluster_is_restarted() -> None:
+    world = World(0)
+    world.settle("the cluster is idle", lambda: True)
+    world.scaling._crash_armed = True
+    world.assembly.instruct(COORDINATOR_PEER, [Persist(b"first", None), Persist(b"second", None)])
+    assert world._step(quiet=True)
+    assert world.scaling.restarts == 1
+
+
+@pytest.mark.parametrize(("is_for_any", "is_answered"), [(True, False), (True, True), (False, False)])
+def test_only_an_unanswered_unpublish_for_any_instance_may_withdraw_a_later_publication(
+    is_for_any: bool, is_answered: bool
+) -> None:
+    world = World(0, "valid")
+    earlier = world.clients[0]
+    earlier.write = lambda data: None
+    earlier.unpublish(None if is_for_any else earlier.instance, 1, [])
+    if is_answered:
+        earlier._answered(0, "done")
+    earlier.lost()
+    later = world._add_client(earlier.client_id)
+    for client in (later, later, world._add_client("another")):
+        world._publish(client)
+    excused = [one for one in world.publications if one.withdrawal != NEVER]
+    assert excused == (later.publications[:1] if is_for_any and not is_answered else [])
 
 
 def test_a_run_is_worth_something() -> None:

@@ -315,13 +315,17 @@ class World:
             if (wire.down or wire.shut) and wire.reading:
                 moves.append(lambda wire=wire: self._carry_down(wire))  # type: ignore[misc]
                 weights.append(wire.weight)
-        if not moves:
+        if moves:
+            self.rng.choices(moves, weights)[0]()
+        elif not self._afterwards:  # a tick can schedule a move too, such as the restart of a crashed coordinator
             return False
-        self.rng.choices(moves, weights)[0]()
+        self._run_afterwards()
+        return True
+
+    def _run_afterwards(self) -> None:
         afterwards, self._afterwards = self._afterwards, []
         for move in afterwards:
             move()
-        return True
 
     def after_this(self, move: Move) -> None:
         """Schedule `move` to run after the current step."""
@@ -655,18 +659,20 @@ class World:
             (0.7 * trouble, self.scaling.crash_newcomer),
         ]
         self.rng.choices([action for _, action in actions], [weight for weight, _ in actions])[0]()
-        afterwards, self._afterwards = self._afterwards, []
-        for move in afterwards:
-            move()
+        self._run_afterwards()
 
     def _publish(self, client: Client) -> None:
         made = []
+        # An unanswered Unpublish for any instance can still take effect, even on a later instance's publication.
+        namesakes = [one for one in self.clients if one.client_id == client.client_id]
+        withdrawals = dict(pending for one in namesakes for pending in one.unanswered_for_any_instance.values())
         for offset in range(self.rng.choice((1, 1, 2, 5, 12))):
             number = len(self.publications) + 1
             attributes = None if self.rng.random() < 0.04 else draw_attributes(self.rng, number)
             packed = draw_broken(self.rng, number) if attributes is None else msgpack.packb(attributes)
             sequence = len(client.publications) + offset + 1
             publication = Publication(number, client, sequence, packed, attributes)
+            publication.withdrawal = withdrawals.get(sequence, NEVER)
             if self.plan.validity and self.rng.random() < 0.6 * self.plan.validity:
                 publication.valid_for_ms = self.rng.choice(VALID_FOR_MS)
                 if self.plan.keys and self._keys.random() < self.plan.keys:
