@@ -78,6 +78,11 @@ HEALING_STEPS = 60_000
 """Step limit for detecting livelock. A healthy run needs a few thousand steps, more if crashes are detected only by
 timeout.
 """
+SLOW_LANE_STEPS = 20_000
+"""The steps of `settle` after which no lane is slow any more.
+
+A slow lane can delay heartbeats beyond `role_lost_ms`, so that one recovery follows another for as long as it is slow.
+"""
 
 WINDOW = 3
 """Transfer window in entries, small enough that moving a run's few subscriptions takes several steps."""
@@ -148,6 +153,7 @@ class World:
         self.longest_ending = 0  # most steps that any `settle` call took
         self._stopped: set[Lane] = set()
         self._speeds: dict[Lane, float] = {}
+        self._has_slow_lanes = True
         self.healing = False
         self._afterwards: list[Move] = []
         self._recovered = False  # a recovery has started, after a real or suspected crash
@@ -271,6 +277,9 @@ class World:
         """Step until `reached()` is true and the cluster is idle. Raises Violation after HEALING_STEPS steps."""
         rests = 0
         for step in range(HEALING_STEPS):
+            if step == SLOW_LANE_STEPS:
+                self._has_slow_lanes = False
+                self._speeds.clear()
             done = reached()
             if self._step(quiet=done):
                 continue
@@ -334,7 +343,7 @@ class World:
     def _speed(self, lane: Lane) -> float:
         speed = self._speeds.get(lane)
         if speed is None:
-            slow = self.rng.random() < 0.25 * self.plan.trouble
+            slow = self._has_slow_lanes and self.rng.random() < 0.25 * self.plan.trouble
             speed = self._speeds[lane] = self.rng.choice((0.02, 0.1)) if slow else self.rng.choice((0.5, 1.0, 2.0))
         return speed
 
