@@ -40,7 +40,7 @@ def let_go_by_the_first(replace: Replace) -> None:
     replace(ClientDeparture, "epoch_end", epoch_end)
 
 
-@mutant("a client that has moved is let go at once", seeds=10, scenario="moves")
+@mutant("a client that has moved is let go at once", seeds=40, scenario="moves")
 def let_go_at_once(replace: Replace) -> None:
     original = ClientDeparture.schedule_check
 

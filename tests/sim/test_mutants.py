@@ -38,7 +38,7 @@ KNOWN = {
     "context-left-at-the-former-home": 1,
     "context-not-restored": 5,
     "copies-overtake": 13,
-    "copy-ends-at-the-first-mark": 25,
+    "copy-ends-at-the-first-mark": 76,
     "count-instead-of-set": 16,
     "credit-ignored": 6,
     "dead-clients-not-swept": 12,
@@ -60,6 +60,7 @@ KNOWN = {
     "holes-in-exit-sequences": 2,
     "keys-not-on-disk": 2,
     "late-hits-trusted": 4,
+    "let-go-at-once": 11,
     "let-go-by-the-first": 17,
     "marks-of-own-slot": 23,
     "move-forgets-the-numbers": 1,
@@ -82,6 +83,7 @@ KNOWN = {
     "rejections-untold": 1,
     "removal-lost": 5,
     "replaced-here-alone": 1,
+    "replaced-not-remembered": 287,
     "requests-not-waited": 4,
     "restart-untold": 3,
     "result-settled-early": 1,
@@ -100,6 +102,7 @@ KNOWN = {
     "valid-in-context-given-again": 7,
     "valid-not-restored": 23,
     "valid-not-written": 5,
+    "version-ignored": 99,
     "versions-not-asked": 4,
     "void-accepted": 1,
     "watermarks-not-kept": 24,
@@ -116,7 +119,7 @@ COSTLY = {
     *("ended-stays-on-disk", "guard-ends-too-early", "let-go-at-once", "let-go-by-the-first", "marks-of-own-slot"),
     *("no-channel-recording", "nothing-handed-over", "renew-missing", "result-settled-early", "sent-again-in-reverse"),
     *("stored-matches-alone", "second-death-forgets-the-first", "acknowledgements-lost", "holes-in-exit-sequences"),
-    *("pending-not-handed-over", "owner-changes", "copies-overtake"),
+    *("pending-not-handed-over", "owner-changes", "copies-overtake", "replaced-not-remembered"),
 }
 """Mutants that take seconds to catch, even with few seeds."""
 

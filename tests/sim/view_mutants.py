@@ -41,7 +41,7 @@ from tests.sim.mutants import Replace, mutant
 # Matchers: copying ------------------------------------------------------------------------------------------------
 
 
-@mutant("the copy is complete with the first access point's Mark, not the last one's", seeds=40, scenario="matchers")
+@mutant("the copy is complete with the first access point's Mark, not the last one's", seeds=100, scenario="matchers")
 def copy_ends_at_the_first_mark(replace: Replace) -> None:
     original = GroupTransfer.mark
 
@@ -70,7 +70,7 @@ def tombstone_dropped(replace: Replace) -> None:
     replace(Matcher, "_apply", apply)
 
 
-@mutant("the last word on a subscription is the one that came last, not the newest", seeds=80, scenario="matchers")
+@mutant("the last word on a subscription is the one that came last, not the newest", seeds=120, scenario="matchers")
 def version_ignored(replace: Replace) -> None:
     original = Matcher._apply
 
@@ -214,7 +214,7 @@ def swept_is_copied(replace: Replace) -> None:
 
 @mutant("a change for a group that has moved away is applied at its former owner", seeds=280, scenario="matchers")
 def late_change_applied(replace: Replace) -> None:
-    replace(Matcher, "_owns", lambda self, group: True)
+    replace(Matcher, "_owns", lambda self, group, epoch: True)
 
 
 # The access point -------------------------------------------------------------------------------------------------
