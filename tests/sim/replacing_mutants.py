@@ -93,6 +93,6 @@ def undecided_given(replace: Replace) -> None:
     replace(ValidPublications, "entries", entries)
 
 
-@mutant("an earlier publication that is sent again replaces a later one", seeds=100, scenario="keys_moves")
+@mutant("an earlier publication that is sent again replaces a later one", seeds=0, scenario="keys_moves")
 def sent_again_replaces_later(replace: Replace) -> None:
     replace(ValidPublications, "is_followed", lambda *_: False)

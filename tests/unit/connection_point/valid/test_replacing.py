@@ -219,6 +219,16 @@ def test_what_is_handed_over_is_taken_if_it_was_not_replaced_on_its_way(still_th
     assert len(bench.valid()) == still_there
 
 
+def test_a_retransmission_of_a_replaced_publication_is_not_stored_again() -> None:
+    bench, questions = Bench(others=True), []
+    for sequence in (2, 1):
+        client = bench.login()
+        bench.say(client, frames.Publish(sequence, 1, *packed({"a": sequence}), MINUTE_MS, 0, ["k"]))
+        bench.drain()
+        questions += bench.told()
+    assert [[place[2] for place in question.places] for question in questions] == [[2]]
+
+
 def test_a_claim_that_a_crash_has_cut_off_is_completed_with_its_version() -> None:
     bench = Bench(others=True)
     client = bench.login()
