@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import shutil
@@ -31,9 +32,17 @@ def find_program(name: str) -> str:
     return found
 
 
+_PORTS = range(30_000, 32_768)
+"""Below the ephemeral ports, which the system may give to any socket before the caller has bound its own."""
+_port_offsets = itertools.count(os.getpid() * 997)
+
+
 def unused_port(host: str = LOOPBACK) -> int:
-    with socket.create_server((host, 0)) as probe:
-        return int(probe.getsockname()[1])
+    """Return a port that is free now, and that this process has not returned recently. Raises OSError."""
+    for offset in itertools.islice(_port_offsets, len(_PORTS)):
+        with contextlib.suppress(OSError), socket.create_server((host, _PORTS[offset % len(_PORTS)])) as probe:
+            return int(probe.getsockname()[1])
+    raise OSError(f"no port from {_PORTS[0]} to {_PORTS[-1]} is free on {host}")
 
 
 @contextlib.contextmanager
