@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from cluster.output.adopting import Adopted
 
 FOLLOW_S = 0.5
-TAIL_ROWS = 10
 
 
 def config_for(place: str | None, config_path: str | None) -> Config:
@@ -154,7 +154,9 @@ def verify(ctx: click.Context, place: str | None, config_path: str | None) -> No
     "--rows",
     "count",
     type=click.IntRange(min=0),
-    help="Rows to show per slot. Default: 10, or with --since all.",
+    default=10,
+    show_default=True,
+    help="Rows to show per slot. With --since, all rows unless this option is given.",
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing newly committed rows until interrupted.")
 @click.option(
@@ -188,8 +190,8 @@ def tail(
         seal_left(storage)
         log = log_on(storage.disk)
     selection = Selection(log, filter, 0 if past is None else time_us(past.since, time.time_ns() // 1000))
-    if count is None and past is None:
-        count = TAIL_ROWS
+    if past is not None and click.get_current_context().get_parameter_source("count") is ParameterSource.DEFAULT:
+        count = None
     upto = {slot: selection.start_of_last(slot, count) for slot in log.slots()}
     while True:
         for slot, there in log.slots().items():
