@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 
 @contextlib.asynccontextmanager
 async def time_limit(seconds: float | None) -> AsyncIterator[None]:
-    """Like `asyncio.timeout`, which before Python 3.11.3 raises CancelledError in a task that was cancelled earlier."""
+    """Raise TimeoutError after `seconds`. Before 3.11.3, `asyncio.timeout` fails to do so in a cancelled task."""
     task = asyncio.current_task()
     assert task is not None
     cancellations, limit = task.cancelling(), asyncio.timeout(seconds)

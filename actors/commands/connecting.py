@@ -24,7 +24,7 @@ PASSWORD_VARIABLE = "KITTIWAKE_PASSWORD"
 
 @contextlib.asynccontextmanager
 async def connected(options: ClientOptions, *, burst: bool = False, **session: Any) -> AsyncIterator[Client]:
-    """Yield a connected client, prompting for a password if one is needed. The keywords are as in `connect`."""
+    """Yield a connected client, prompting for a password if needed. `burst` and `session` are passed to `connect`."""
     from cluster.client import connect
 
     password = None  # the client then reads KITTIWAKE_PASSWORD

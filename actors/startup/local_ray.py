@@ -63,7 +63,7 @@ SETTINGS = {
     "RAY_debug_dump_period_milliseconds": "0",
     # The control service would log its whole state once a minute, which is 2 GB per year.
     "RAY_event_stats_print_interval_ms": "86400000",
-    # Ray would log several kilobytes for each process that starts or ends.
+    # At its default level, Ray logs several kilobytes for each process that starts or ends.
     "RAY_BACKEND_LOG_LEVEL": "warning",
     # The control service keeps a record of each process that has ended.
     "RAY_maximum_gcs_destroyed_actor_cached_count": "1000",

@@ -123,7 +123,7 @@ class KnownUsers:
             self._reporting = asyncio.create_task(self._report_failures())
 
     async def _report_failures(self) -> None:
-        """Send the counts to the coordinator, because this process has no metrics endpoint."""
+        """Send the numbers of failed logins to the coordinator, because the web server has no metrics endpoint."""
         while self._failures:
             failures, self._failures = self._failures, Counter()
             with contextlib.suppress(KittiwakeError):  # without a coordinator, only the log has them

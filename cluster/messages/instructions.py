@@ -180,7 +180,7 @@ class NameOutputClients(NamedTuple):
 
 
 class DiscardOutputMarks(NamedTuple):
-    """Delete the last written sequence numbers of these (publisher, instance) pairs. See PublishersFinished."""
+    """Delete the matched output's deduplication state for (publisher, instance) pairs that will never retransmit."""
 
     publishers: list[tuple[str, int]]
 

@@ -29,7 +29,7 @@ class ValidPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The key under which it is retained, or "". Of two publications with the same key, the higher `version` wins."""
     version: int = 0
     is_final: bool = False
-    """Whether its publisher instance is finished, so that the publication needs no deduplication."""
+    """Whether the publisher can no longer retransmit this publication, which then needs no deduplication."""
 
 
 class FindValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):
@@ -152,7 +152,7 @@ class ReplacedValid(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     query: int
     higher: list[tuple[str, KeyHolder]]
     may_have_copy: bool = False
-    """Whether a deleted publication may have been handed over to a peer, so that the request must be repeated."""
+    """Whether a peer may have a copy of a retained publication that the sender deleted. ReplaceValid is then resent."""
 
 
 AboutValid = (

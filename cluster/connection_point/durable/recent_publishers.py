@@ -33,7 +33,7 @@ class RecentPublishers:
         return None if self._previous is None or self._current is None else sorted(self._previous | self._current)
 
     def add(self, publishers: Iterable[Key]) -> bool:
-        """Record that the session has received from these publishers, and return whether the list may have changed."""
+        """Record the publishers of new notifications, and return whether the session must be saved again."""
         if self._current is None:
             return False
         count = len(self._current)
@@ -43,13 +43,13 @@ class RecentPublishers:
         return self._current is None or len(self._current) > count
 
     def inherit(self, listed: list[Key] | None) -> None:
-        """Add the list that the session had before a restart or at its former home, and start a new period."""
+        """Add the publishers that were saved before a restart or migration, and restart the expiry timer."""
         is_known = listed is not None and len(listed) <= 2 * LISTED_MAX
         self._previous = self._previous.union(listed or ()) if is_known and self._previous is not None else None
         self.since_ms = None
 
     def tick(self, now_ms: int, period_ms: int) -> bool:
-        """Start a new period if the current one is over, and return whether that changes `listed` from None."""
+        """Expire the oldest publishers after `period_ms`. Return whether an overflowed or unknown list has expired."""
         was_unknown = self._previous is None
         if self.since_ms is None:
             self.since_ms = now_ms

@@ -47,7 +47,7 @@ class SavedState(msgspec.Struct, array_like=True):
     context: dict[str, bool | int | float | str] = {}
     context_valid: list[int] = []
     publishers: list[tuple[str, int]] | None = None
-    """The publisher instances that the session has recently received from; None if they are unknown or too many."""
+    """(publisher, instance) of the session's recent notifications; None if they are unknown or too many to list."""
 
     @property
     def sent(self) -> int:

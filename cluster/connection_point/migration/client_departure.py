@@ -144,7 +144,7 @@ class ClientDeparture:
         self._is_due = self.moving is not None
 
     def step(self) -> None:
-        """Advance the departure if a session, a subscription change or a disk write has changed in this round."""
+        """Continue moving this connection point's clients away, if `schedule_check` was called in this round."""
         if self._is_due:
             self._advance()
 

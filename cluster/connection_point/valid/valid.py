@@ -73,7 +73,7 @@ class Kept:
     decided: bool = True
     """False while the connection points are still agreeing on the version of a publication that has a key."""
     is_final: bool = False
-    """Whether its publisher instance is finished (`publishing/finished_publishers.py`). This is not stored on disk."""
+    """Whether the publisher can no longer retransmit this publication. The flag is not stored on disk."""
 
     @property
     def size(self) -> int:
