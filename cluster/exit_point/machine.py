@@ -28,6 +28,8 @@ from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from cluster.config import Config
 from cluster.exit_point.cuts import Cuts, Progress
 from cluster.exit_point.deliveries import deliver_messages, deliveries, joined
@@ -312,12 +314,14 @@ class ExitPoint:
             owed.append((key, publisher, pending))
             first += run.count
         released = share.count - len(skipped)
+        written: tuple[tuple[str, int, int], ...] = ()
         if self._written is not None:
+            written = self._written.before_recovery(share.runs)  # first, because writing deletes the passed marks
             skipped |= self._written.undelivered(share.runs)
             if found := matched_places(results) - skipped:
                 self._write(share, results, found, skips, owed)
         matched, messages = deliveries(share.runs, results, skipped, owed, self._settlement.new_tokens)
-        self._deliver(messages)
+        self._deliver([(slot, replace(one, written=written)) for slot, one in messages] if written else messages)
         counters = self.counters
         counters["released"] += released
         counters["rejected"] += rejected

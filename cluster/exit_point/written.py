@@ -95,6 +95,12 @@ class Written:
             first += run.count
         return places
 
+    def before_recovery(self, runs: Sequence[Run]) -> tuple[tuple[str, int, int], ...]:
+        """Return (publisher, instance, last written sequence) for the runs that begin with rows already written."""
+        upto = self._marks.upto
+        marked = ((run, upto.get(_key_of(run), 0)) for run in runs) if upto else ()
+        return tuple((run.publisher, run.instance, mark) for run, mark in marked if mark >= run.first_sequence)
+
     def append(
         self,
         epoch: int,

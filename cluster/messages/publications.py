@@ -137,6 +137,8 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     """uint32 per match: the client's subscription number."""
     can_wait: bool = False
     """Whether the reply may be delayed until the next tick, because no publisher is waiting for it."""
+    written: tuple[tuple[str, int, int], ...] = ()
+    """(publisher, instance, last sequence) of retransmissions that the matched output had before the last recovery."""
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):

@@ -540,6 +540,29 @@ def interrupted_at_the_start(seed):
     world.finish()
 
 
+def retransmitted_from_before_the_start(seed):
+    """Rows from before `since now` are delivered again after a crash, and the backlog is lost after the first."""
+    world, points = _apart(seed)
+    world.wait(3)
+    world.slow_lanes = {lane := (Peer(EXIT_POINT, 0), points[0])}
+    world.publish(6)
+    world.wait(1)
+    world.assembly.lanes.pop(lane)
+    world.slow_lanes, world.clients = set(), [world.early, *world.late]
+    world.crash(points[1])
+    world.late[2].subscribe()
+    world.wait(30)
+    world.clients += world.publishers
+    ((_, _, replay),) = world.replays()
+    for publisher in world.publishers:
+        publisher.connect()
+    while not replay.marks and world.step():
+        pass
+    replay.interrupt()
+    world.publish(2)
+    world.finish()
+
+
 def _apart(seed):
     """Return a started world with the subscribers at one connection point and the publishers at another."""
     world = World(seed, connection_points=2, exit_points=1)
@@ -558,6 +581,7 @@ SCHEDULES = {
     "cut-before-release": matcher_lags,
     "cut-survives-view-change": publishers_move_during_a_cut,
     "recovery-ignored": publisher_stays_away,
+    "written-rows-go-live": retransmitted_from_before_the_start,
 }
 """The schedules that catch a mutant, by its name."""
 
@@ -599,6 +623,7 @@ MUTANTS = {
     "position-not-moved": (replays.Replays, "take_over", lambda *_: None),
     "overflow-stays-live": (Replay, "interrupt", _keeps_full_backlog),
     "recovery-ignored": (replays.Replays, "recover", lambda self: None),
+    "written-rows-go-live": (replays, "_beyond", lambda chunk, marks: chunk),
     "client-without-marks": (ServedPast, "__init__", _client_without_marks),
 }
 

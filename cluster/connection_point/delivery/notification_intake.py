@@ -89,7 +89,7 @@ class NotificationIntake:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.
                 self._tokens.hold_until_stored(tokens_of(exit_point, message, runs))
             if session.subscriptions.replays:
-                self._replays.collect(session, chunk)
+                self._replays.collect(session, chunk, message.written)
             if duplicates or session.durable is not None or session.subscriptions.shared_any:
                 chunk, waiting = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
                 if waiting and not session.is_within_limit:

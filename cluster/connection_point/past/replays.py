@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -236,11 +236,18 @@ class Replays:
 
     # Live notifications -----------------------------------------------------------------------------------------------
 
-    def collect(self, session: Session, chunk: Chunk) -> None:
+    def collect(self, session: Session, chunk: Chunk, written: Sequence[tuple[str, int, int]]) -> None:
         """Add a session's live notifications to the backlogs of its subscriptions with `since`.
 
         Call this before deduplication: the connection point may have seen a publication that the backlog has lost.
+
+        Args:
+            written: The retransmitted publications that the output already had; see `Deliver.written`.
         """
+        if written:
+            # Their rows are below every cut since the recovery, and the row's time decides whether they are in the
+            # past. A retransmission has a later time, and after a fallback the rest of them could not be read.
+            chunk = _beyond(chunk, {(publisher, instance): upto for publisher, instance, upto in written})
         numbers = columns.u32(chunk.numbers)
         for number, replay in session.subscriptions.replays.items():
             if replay.backlog is None:
@@ -530,6 +537,12 @@ class Replays:
 def _is_home(session: Session) -> bool:
     durable = session.durable
     return not session.is_frozen if durable is None else durable.arriving is None and durable.frozen_to is None
+
+
+def _beyond(chunk: Chunk, marks: dict[Key, int]) -> Chunk:
+    """Return the notifications whose sequence numbers are above their publishers' marks."""
+    upto = np.array([marks.get(run[:2], 0) for run in chunk.runs], np.uint64)
+    return chunk.select(np.flatnonzero(columns.u64(chunk.sequence) > upto[columns.u32(chunk.run)]))
 
 
 def _at_cut(cursor: Cursor, end: Offsets, time_us: int) -> Checkpoint:
