@@ -154,7 +154,10 @@ class Site:
     def heal(self):
         self.process.is_cut, self.process.store.fault = False, None
         quiet = 0
-        for _ in range(HEALING_STEPS):
+        # A backlog drains at one window per round trip, of which `backlog: beside` leaves it half.
+        round_trip_steps = 2 * self.process.delay_ms // STEP_MS + 2
+        share = self.settings.window // 2 if self.settings.backlog == "beside" else self.settings.window
+        for _ in range(HEALING_STEPS + round_trip_steps * len(self.readings) // share):
             self.step()
             status = self.process.machine.status()
             is_idle = status.connected and status.source_connected and not status.waiting + status.numbered
