@@ -43,7 +43,7 @@ class Ledger:
     def _versions(self, message):
         """Return each role that the publisher may have had, with the attributes under it, or None if it refuses."""
         roles = self.history.rights(message.login, message.sent)
-        return [(one, one and one.applied(message.login.user, message.attributes)) for one in roles]
+        return [(one, one and one.applied(message.login.user, message.attributes_under(one))) for one in roles]
 
     def is_allowed(self, message):
         """Return whether the broker has to accept a message."""
@@ -105,7 +105,8 @@ def _agrees(delivery, message, rights, attributes):
     if delivery.attributes is not None and not required.items() <= delivery.attributes.items():
         return False
     if message.payload is None:
-        return True
+        wanted = {name: value for name, value in attributes.items() if name != "\0content"}
+        return delivery.attributes is None or delivery.attributes == wanted
     if not rights.sets_owner:
         return delivery.payload == message.payload and delivery.properties in (None, message.properties)
     sent = _object(message.payload)

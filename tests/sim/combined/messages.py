@@ -37,6 +37,12 @@ class Message:
     def topic(self):
         return self.attributes["topic"]
 
+    def attributes_under(self, rights):
+        """Return the attributes before `set`. A restricted program's raw payload is read like an MQTT message."""
+        if rights.is_restricted and "\0content" in self.attributes:
+            return json.loads(self.attributes["\0content"].removeprefix("1@")) | {"topic": self.topic}
+        return self.attributes
+
 
 def number_in(text: bytes) -> int:
     return int(re.search(rb"m(\d+)m", text)[1])
@@ -49,10 +55,14 @@ def reading(rng, number, user):
 
 
 def sdk_message(rng, number, login, topic):
-    attributes = reading(rng, number, login.user) | {"topic": topic}
-    if rng.random() < 0.15:
-        attributes["\0content"] = "1@" + json.dumps({"id": attributes["id"], "owner": OTHER, "kind": "noise"})
-    return Message(number, login, attributes, is_honest="\0content" not in attributes)
+    values = reading(rng, number, login.user)
+    attributes = values | {"topic": topic}
+    if rng.random() >= 0.15:
+        return Message(number, login, attributes)
+    # The HTTP API sends a raw payload in this way. Every second one contradicts the attributes beside it.
+    is_honest = number % 2 == 1
+    stated = values if is_honest else {"id": values["id"], "owner": OTHER, "kind": "noise"}
+    return Message(number, login, attributes | {"\0content": "1@" + json.dumps(stated)}, is_honest=is_honest)
 
 
 def mqtt_message(rng, number, login, topic, version):

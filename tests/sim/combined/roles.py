@@ -34,6 +34,10 @@ class Rights:
         receive = _text(self.receives) if self.receives else "all"
         return Role(values, " and ".join(tests) or "all", receive, Limits(publications_per_s=self.per_s))
 
+    @property
+    def is_restricted(self):
+        return self.sets_owner or self.sets_topic or self.own_topics or self.requires is not None
+
     def required(self, user):
         """Return the values that each publication of the user has, by name."""
         values = {self.requires[0]: self.requires[1].format(user=user)} if self.requires else {}
