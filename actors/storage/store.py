@@ -19,7 +19,7 @@ from actors.storage.database import StoreError, open_database, transaction
 from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
 
-FORMAT = 6
+FORMAT = 7
 """The version of this database's format (SQLite's user_version). Files of all earlier versions can still be read.
 
 This file is opened before any other. Raise its number together with that of any other stored format, so that an older

@@ -33,6 +33,7 @@ from cluster.folding.event_time import BUFFERED_SIZE, EventTime, timestamp_us
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.folding.only import OnlyRule
+from cluster.folding.outages import Outages
 from cluster.folding.periods import PeriodRule
 from cluster.folding.query import Query
 from cluster.folding.quota import QuotaRule
@@ -53,8 +54,10 @@ FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 TIMER_SLACK = 64
 """A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * scheduled keys + this number."""
 ONE_KEY = key_of_values(())
-FORMAT = 2
-"""The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock."""
+FORMAT = 3
+"""The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
+latest outage.
+"""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
 
@@ -75,6 +78,12 @@ class FoldState(msgspec.Struct, array_like=True):
     """Wall-clock time minus rule time."""
     clocks: dict[Key, KeyClock] = {}
     """The event time of each key, for a rule with `at`."""
+    earlier_pauses: list[tuple[int, int]] = []
+    """The outages before `pause`, oldest first."""
+
+    @property
+    def outages(self) -> Outages:
+        return Outages([*self.earlier_pauses, self.pause])
 
 
 _state_of_bytes = msgspec.msgpack.Decoder(FoldState)
@@ -111,6 +120,9 @@ class Fold:
         self._stall_us: int | None = None
         """The rule time at which the process stalled, or None if the latest step was not a stall."""
         self._context = context
+        self._skips_outages = alarms_on_absence(query)
+        """Whether rule time stands still in an outage. Otherwise, without `at`, the rule's deadlines are postponed."""
+        self._outages = Outages()
         self._rule = _rule_of(query, self.limits, context)
         self._per = query.per if query.per is not None and query.per.parts else None
         budget = budget or FoldBudget(self.limits.keys, NEVER)
@@ -198,6 +210,8 @@ class Fold:
             # The reading may have been accepted before the step, or on a machine whose clock was not set.
             former_us = arrival.time_us - self._former_skew_us
             own_us = former_us if abs(now_us - former_us) < abs(now_us - own_us) else own_us
+        if self._skips_outages:
+            own_us += self._outages.since(own_us)  # the skew includes outages that came after the reading
         own_us = min(own_us, now_us)
         is_late = own_us < self.clock_us
         if is_late or not self.query.ordered:
@@ -282,7 +296,7 @@ class Fold:
             for key, row in self.rows.items():
                 if self._rule.postpone_silence(row, grace_us):
                     self.table.rewrite(key)
-        if self._event_time is not None or length_us < 0 or alarms_on_absence(self.query):
+        if self._event_time is not None or length_us < 0:
             self.step(length_us)
             self.clock_us = min(self.clock_us, end_us - self._skew_us)
             if self._event_time is not None and length_us > 0:
@@ -290,10 +304,21 @@ class Fold:
                 for key in self.clocks:
                     self._schedule(key)
             return
-        self._rule.set_pause((begin_us - self._skew_us, end_us - self._skew_us))
+        self._set_outages(self._outages.plus(begin_us - self._skew_us, end_us - self._skew_us))
+        if self._skips_outages:
+            self._outages = self._outages.shifted(-length_us)
+            self._skew_us = self._former_skew_us = self._skew_us + length_us
+            self._stall_us = None
+            self.clock_us = min(self.clock_us, end_us - self._skew_us)
+            return
         for key, row in self.rows.items():
             if self._rule.postpone(row, length_us):
                 self.table.rewrite(key)
+
+    def _set_outages(self, outages: Outages) -> None:
+        self._outages = outages
+        if not self._skips_outages:
+            self._rule.set_outages(outages)
 
     def step(self, by_us: int, stalled_us: int | None = None) -> None:
         """Compensate for a wall clock that was set forward by `by_us`, or back if that is negative.
@@ -454,9 +479,19 @@ class Fold:
 
     def head(self) -> FoldState:
         """Return the rule's serialisable state, without the per-key state and the buffered readings."""
-        pause, parts, is_full = self._rule.pause, self.limits.parts, self.table.is_full
+        *earlier, latest = self._outages.spans or [(0, 0)]
         return FoldState(
-            FORMAT, self.query.text, self.emitted, self.clock_us, is_full, {}, [], pause, parts, self._skew_us
+            format=FORMAT,
+            query=self.query.text,
+            told=self.emitted,
+            clock_us=self.clock_us,
+            is_full=self.table.is_full,
+            rows={},
+            waiting=[],
+            pause=latest,
+            parts=self.limits.parts,
+            skew_us=self._skew_us,
+            earlier_pauses=earlier,
         )
 
     def waiting(self) -> list[tuple[int, Arrival]]:
@@ -481,10 +516,10 @@ class Fold:
         """
         if not 1 <= found.format <= FORMAT or found.query != self.query.text:
             raise ValueError("the state is of another query or format")
+        self._set_outages(found.outages)
         if steps:
             self._replay(found, steps)
         self._reset()
-        self._rule.set_pause(found.pause)
         self.emitted, self.table.is_full = found.told, found.is_full
         self._skew_us = self._former_skew_us = found.skew_us
         keys = dict.fromkeys(found.rows)
@@ -518,7 +553,7 @@ class Fold:
         The replay uses the limits that applied originally. Its results were already emitted, and are dropped.
         """
         rule = _rule_of(self.query, FoldLimits(parts=found.parts), self._context)
-        rule.set_pause(found.pause)
+        rule.set_outages(self._rule.outages)
         try:
             for key, taken in steps.items():
                 row = found.rows[key]

@@ -14,6 +14,7 @@ import msgspec
 from cluster.errors import RefusedError
 from cluster.folding.compiled import RowMemory
 from cluster.folding.keys import Key
+from cluster.folding.outages import Outages
 from cluster.folding.windows import NEVER
 from cluster.language.tree import Scalar
 
@@ -160,19 +161,17 @@ class Rule:
 
     If so, out-of-order readings keep their own timestamps.
     """
-    pause = (0, 0)
-    """Start and end of the most recent outage, during which no reading could reach the rule."""
+    outages = Outages()
+    """The outages that the rule's silence and alarm timers do not count."""
 
-    def set_pause(self, pause: tuple[int, int]) -> None:
-        """Record the most recent outage, during which no reading could arrive."""
-        self.pause = pause
+    def set_outages(self, outages: Outages) -> None:
+        self.outages = outages
 
     def deadline(self, at_us: int, length_us: int) -> int:
-        """Return the expiry time of a timer that starts at `at_us`, not counting time in the most recent outage."""
-        begin_us, end_us = self.pause
-        if at_us >= end_us or not length_us:
+        """Return the expiry time of a timer that starts at `at_us`, not counting outages."""
+        if at_us >= self.outages.end_us or not length_us:
             return at_us + length_us
-        return at_us + length_us + end_us - max(at_us, begin_us)
+        return at_us + length_us + self.outages.since(at_us)
 
     def postpone(self, row: Any, by_us: int) -> bool:
         """Postpone the key's silence and alarm deadlines after an outage, and return whether it had any."""

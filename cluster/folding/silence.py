@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from cluster.folding.condition import ConditionRow, ConditionRule
+from cluster.folding.outages import Outages
 from cluster.folding.query import Query
 from cluster.folding.rows import ROW_SIZE, Arrival, FoldLimits, FoldRow, Rule, RuleResult, seconds_text, size_of
 from cluster.folding.windows import NEVER
@@ -48,7 +49,7 @@ class SilenceRule(Rule):
         if row.is_silent:
             return False
         due_us = self.deadline(at_us, self._silent_us)
-        is_newest = at_us > row.heard_us and at_us >= self.pause[1]  # such a reading ends the grace after a restart
+        is_newest = at_us > row.heard_us and at_us >= self.outages.end_us  # it ends the grace after a restart
         row.heard_us = max(row.heard_us, at_us)
         row.due_us = due_us if is_newest else max(row.due_us, due_us)
         return True
@@ -132,8 +133,8 @@ class WatchedConditionRule(Rule):
     def is_urgent(self, row: WatchedRow | None, attributes: dict[str, Any]) -> bool:
         return self.condition.is_urgent(None if row is None else row.condition, attributes)
 
-    def set_pause(self, pause: tuple[int, int]) -> None:
-        self.pause = self.condition.pause = self.silence.pause = pause
+    def set_outages(self, outages: Outages) -> None:
+        self.outages = self.condition.outages = self.silence.outages = outages
 
     def postpone(self, row: WatchedRow, by_us: int) -> bool:
         """Postpone the deadlines of both the condition and the silence detector."""

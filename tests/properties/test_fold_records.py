@@ -13,6 +13,7 @@ from bench.folds import RULES
 from cluster.connection_point.journal import SaveFold, SaveListening, SaveSession, SaveSubscription
 from cluster.folding import records
 from cluster.folding.fold import Fold
+from cluster.folding.outages import OUTAGES_MAX, Outages
 from cluster.folding.query_parser import parse_query
 from cluster.folding.records import FoldRecorder
 from tests.unit.folding.replay import GRACE, SECOND, arrival_of, changes
@@ -82,6 +83,39 @@ def test_a_pause_moves_deadlines_and_no_windows(rule, resent, told) -> None:
     for time in resent:
         found += fold.take(arrival_of(1, time, {"x": 1}), {"x": 1}, 720 * SECOND)
     assert changes(found + fold.advance(2000 * SECOND)) == told
+
+
+@pytest.mark.parametrize(
+    ("rule", "accepted_s", "expected"),
+    [
+        ("when x > 0 lasting 300 per all", 100, ["entered 1200"]),
+        ("when x > 0 lasting 300 per all", 500, ["entered 1220"]),
+        ("when x > 0 lasting 300 per all", 725, ["entered 1225"]),
+        ("silent 300 per all", 100, ["silent 1200"]),
+        ("when count(x, 900) < 3 lasting 300 per all", 100, ["entered 1200"]),
+        ("when count(x, 900) < 3 lasting 300 per all", 500, ["entered 1220"]),
+    ],
+)
+def test_a_reading_that_is_retransmitted_after_two_outages_counts_neither(rule, accepted_s, expected) -> None:
+    """The connection point is down from 120 to 720 s, and from 730 to 930 s."""
+    fold = Fold(parse_query(rule), 0)
+    for begin_s, end_s in ((120, 720), (730, 930)):
+        restarted = Fold(fold.query, 0)
+        restarted.restore(fold.encoded())
+        fold = restarted
+        fold.pause(begin_s * SECOND, end_s * SECOND)
+    found = fold.take(arrival_of(0, accepted_s, {"x": 1}), {"x": 1}, 930 * SECOND)
+    assert changes(found + fold.advance(1500 * SECOND)) == expected
+
+
+def test_outages_may_overlap_and_the_oldest_are_merged() -> None:
+    assert Outages([(10, 20)]).plus(15, 30).spans == [(10, 30)]
+    outages = Outages()
+    for begin in range(0, 1000, 10):
+        outages = outages.plus(begin, begin + 1)
+    assert len(outages.spans) == OUTAGES_MAX
+    assert outages.since(950) == 5
+    assert outages.since(0) >= 100
 
 
 @pytest.mark.parametrize(
