@@ -10,13 +10,23 @@ from bench.common.servers import find_program
 
 SHARED = Path(__file__).parents[2] / "shared"
 RELEASED = SHARED / "released"
-RELEASES = sorted(script.parent.name for script in RELEASED.glob("*/open_data.py"))
+RELEASES = sorted(script.parent.name for script in RELEASED.glob("*/compare.py"))
 """The commits of earlier releases. Each has a folder in RELEASED."""
+DATA_DIRECTORIES = [
+    (release, ending)
+    for release in RELEASES
+    for ending in ("killed", "stopped")
+    if (RELEASED / release / "data" / f"{ending}.tar.gz").exists()
+]
+"""The archived data directories, by release and by how their cluster ended."""
 
 
 def needs_folder(folder: Path, content: str) -> pytest.MarkDecorator:
     """Return a mark that skips a test if the folder is missing. The reason names the folder and its content."""
     return pytest.mark.skipif(not folder.is_dir(), reason=f"put {content} into {folder}")
+
+
+needs_releases = needs_folder(RELEASED, "the data and scripts of earlier releases")
 
 
 def needs_programs(*names: str) -> None:

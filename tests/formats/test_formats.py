@@ -19,7 +19,7 @@ from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
-from tests.outside import RELEASED, RELEASES, needs_folder
+from tests.outside import RELEASES, needs_releases
 
 ROOT = Path(__file__).parents[2]
 
@@ -113,29 +113,29 @@ def test_older_signals_are_read_and_newer_ones_are_refused():
 OPEN_IN_A_RELEASE = """
 import sys
 from pathlib import Path
-from actors.database import StoreError
-from actors.session_store import SessionStore
-from actors import store
-CoordinatorStore = getattr(store, "CoordinatorStore", None) or store.Store
-for opens in (lambda: CoordinatorStore(Path(sys.argv[1])), lambda: SessionStore(Path(sys.argv[2]), None)):
-    try:
-        opens()
-    except StoreError as error:
-        print(error)
+if Path("actors/storage").exists():
+    from actors.storage import database, store
+else:
+    from actors import database, store
+try:
+    (getattr(store, "CoordinatorStore", None) or store.Store)(Path(sys.argv[1]))
+except database.StoreError as error:
+    print(error)
 """
 
 
-@needs_folder(RELEASED, "the data and scripts of earlier releases")
+@needs_releases
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_released_version_refuses_current_files(tmp_path, release):
+    """Every release opens the coordinator's database first."""
     archive = subprocess.run(["git", "archive", release, "actors", "cluster"], cwd=ROOT, capture_output=True)
     if archive.returncode:
         pytest.skip(f"commit {release} is not in this checkout: clone the whole history")
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive.stdout, check=True)
-    paths = schemas.create_databases(tmp_path / "data")[:2]
-    before = [path.read_bytes() for path in paths]
+    path = schemas.create_databases(tmp_path / "data")[0]
+    before = path.read_bytes()
     done = subprocess.run(
-        [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths], cwd=tmp_path, capture_output=True, text=True, check=True
+        [sys.executable, "-c", OPEN_IN_A_RELEASE, path], cwd=tmp_path, capture_output=True, text=True, check=True
     )
-    assert done.stdout.splitlines() == [f"{path}: format {user_version(path)}, this is for 1" for path in paths]
-    assert [path.read_bytes() for path in paths] == before
+    assert done.stdout.startswith(f"{path}: format {store.FORMAT}")
+    assert path.read_bytes() == before

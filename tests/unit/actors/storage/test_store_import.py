@@ -14,7 +14,8 @@ from actors.storage.session_stores import read_dead_letters
 from actors.storage.shared_store import open_store
 from actors.storage.store_import import check_imported
 from cluster.connection_point.journal import DeadLetter, SaveSession
-from tests.outside import RELEASED, RELEASES, needs_folder
+from tests.outside import DATA_DIRECTORIES, RELEASED, needs_releases
+from tests.selection import slow
 from tests.unit.actors.storage.contract.conftest import configured
 from tests.unit.actors.storage.contract.test_sessions import opened, random_writes, saved
 from tests.unit.commands.test_cli import kittiwake
@@ -131,9 +132,8 @@ def test_an_import_needs_a_store_and_data(move):
     assert "store.url is not set" in move.run().output
 
 
-@needs_folder(RELEASED, "the data and scripts of earlier releases")
-@pytest.mark.parametrize("archive", ["killed", pytest.param("stopped", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("release", RELEASES)
+@needs_releases
+@pytest.mark.parametrize(("release", "archive"), [one if "killed" in one else slow(*one) for one in DATA_DIRECTORIES])
 def test_the_data_of_each_release_is_imported(move, tmp_path, release, archive):
     subprocess.run(["tar", "-xf", RELEASED / release / "data" / f"{archive}.tar.gz"], cwd=tmp_path, check=True)
     move.file.write_text(move.file.read_text() + "output: {path: output}\n")
