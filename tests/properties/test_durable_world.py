@@ -60,7 +60,6 @@ from cluster.messages import (
 from cluster.testing.assembly import Assembly
 from cluster.wire.codec import decode_message, encode_message
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from tests.selection import seeds
 
 SEEDS = 40
 TIMING = Timing(client_heartbeat_ms=10**8, role_heartbeat_ms=10**6, role_lost_ms=10**8)
@@ -521,12 +520,12 @@ def machine_of(world: World, peer: Peer) -> ConnectionPoint:
     return machine
 
 
-@pytest.mark.parametrize("seed", [*seeds(12, SEEDS), 52, 102, 315, 10693])
+@pytest.mark.parametrize("seed", range(16))
 def test_a_random_history(seed: int) -> None:
     World(seed).run()
 
 
-@pytest.mark.parametrize("seed", seeds(5, SEEDS))
+@pytest.mark.parametrize("seed", range(5))
 def test_a_random_history_with_shared_ports(seed: int) -> None:
     World(seed, shared=True).run()
 

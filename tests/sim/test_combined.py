@@ -21,15 +21,15 @@ KNOWN = {
 """For each mutant, the seed that is tried first and the invariant that it breaks."""
 
 
-@pytest.mark.parametrize("seed", sorted({seed for seed, _ in KNOWN.values()}))
+@pytest.mark.parametrize("seed", range(60))
 def test_safety_and_liveness_hold(seed):
-    outcome = play(seed)
-    assert outcome.failure is None, f"python -m tests.sim.combined --replay {seed}"
-    assert outcome.deliveries
+    assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 
 
 def test_a_seed_is_the_same_run_each_time():
-    assert play(5).trace == play(5).trace
+    first, second = play(5), play(5)
+    assert first.trace == second.trace
+    assert first.deliveries
 
 
 @pytest.mark.parametrize("name", MUTANTS)

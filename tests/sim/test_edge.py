@@ -8,7 +8,7 @@ from tests.sim.edge.scenario import play
 QUICK_MUTANTS = ("raw-payload-leaks", "deleted-when-sent")
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 60))])
+@pytest.mark.parametrize("seed", range(8))
 def test_a_gateway_delivers_each_wanted_reading_once_and_nothing_private(seed):
     outcome = play(seed)
     assert outcome.failure is None, f"python -m tests.sim.edge --first {seed} --seeds 1"

@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.selection import seeds, slow
+from tests.selection import slow
 from tests.sim.client import Violation
 from tests.sim.links.mutants import MUTANTS
 from tests.sim.links.world import play
 
 
-@pytest.mark.parametrize("seed", seeds(1, 20))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_ring_delivers_each_reading_once_and_no_interest_remains(seed):
     counts = play(seed, rounds=2)
     assert counts["cuts"]

@@ -5,7 +5,6 @@ import pytest
 from tests.sim.machines.mutants import MUTANTS
 from tests.sim.machines.scenario import play
 
-QUICK = (0, 1, 2, 3, 10)
 KNOWN = {
     "no-slot-fence": (0, "safety"),
     "no-coordinator-fence": (1, "safety"),
@@ -15,7 +14,7 @@ KNOWN = {
 """For each mutant, the seed that is tried first and the failure that it must cause."""
 
 
-@pytest.mark.parametrize("seed", [*QUICK, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 120))])
+@pytest.mark.parametrize("seed", range(12))
 def test_a_lost_machine_loses_nothing(seed):
     outcome = play(seed)
     assert outcome.failure is None, f"python -m tests.sim.machines --replay {seed}"

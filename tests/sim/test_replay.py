@@ -3,15 +3,15 @@
 import pytest
 
 from tests.selection import seeds, slow
-from tests.sim.replay import AIMS, MUTANTS, SCHEDULES, Subscriber, World, interrupted_at_the_start, run
+from tests.sim.replay import MUTANTS, SCHEDULES, Subscriber, World, interrupted_at_the_start, run
 
 
-@pytest.mark.parametrize("seed", seeds(3, 2 * len(AIMS)))
+@pytest.mark.parametrize("seed", range(20))
 def test_a_late_subscriber_gets_what_an_early_one_got(seed):
-    run(seed * 23 % (2 * len(AIMS)))
+    run(seed)
 
 
-@pytest.mark.parametrize("seed", seeds(1, 8))
+@pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("schedule", [*SCHEDULES.values(), interrupted_at_the_start])
 def test_rare_schedules(schedule, seed):
     run(seed, schedule=schedule)

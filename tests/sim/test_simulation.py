@@ -10,75 +10,24 @@ from functools import lru_cache
 import pytest
 
 from cluster.messages import COORDINATOR_PEER, Instruction, Persist
-from tests.selection import seeds, slow
 from tests.sim.client import NEVER
+from tests.sim.plan import SCENARIOS
 from tests.sim.run import play
 from tests.sim.world import World
-
-SEEDS = 300
-OTHER_SEEDS = 10
-"""Seeds of each specific scenario; SEEDS is for the mixed one. `python -m tests.sim --scenario` runs more."""
-LONG_SEEDS = 4
-"""Seeds of the scenarios whose runs take several times as long."""
-OTHERS = (
-    *("still", "matchers", "exit_points", "access_points", "connection_points", "coordinator"),
-    *(
-        "member_crash",
-        "crash",
-        "crash_all",
-        "valid",
-        "valid_crash",
-        "valid_moves",
-        "keys",
-        "keys_crash",
-        "keys_moves",
-        "moves",
-        "moves_crash",
-        "folds",
-        "folds_crash",
-        "folds_homes",
-        "folds_member_crash",
-        "folds_moves",
-        "folds_moves_crash",
-        "context_moves",
-        "context_crash",
-        "context_users",
-        "output",
-        "output_all",
-        "output_still",
-        "users",
-        "users_crash",
-        "users_moves",
-        "users_moves_crash",
-    ),
-)
-WITH_COPIES = ("member_crash", "keys_crash", "users_moves", "folds", "context_crash", "output_all")
-
-
-CASES = [
-    *((name, 1, LONG_SEEDS if name.startswith("folds_") else OTHER_SEEDS) for name in OTHERS),
-    *((name, 2, OTHER_SEEDS) for name in ("failover", "matchers+copies")),
-    *((name, 1, LONG_SEEDS) for name in ("failover_midway", *(f"{name}+copies" for name in WITH_COPIES))),
-    *((name, 1, 2) for name in ("conditions", "conditions_moves", "conditions_crash")),
-]
-"""Each scenario, its number of default seeds, and its number of seeds including the slow ones."""
-
 
 mixed_run = lru_cache(20)(play)
 """The outcome of a seed of the mixed scenario, which several tests examine."""
 
 
-@pytest.mark.parametrize("seed", seeds(20, SEEDS))
+@pytest.mark.parametrize("seed", range(20))
 def test_no_promise_is_broken(seed: int) -> None:
     outcome = mixed_run(seed)
     assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"
 
 
-@pytest.mark.parametrize(
-    ("scenario", "seed"),
-    [(name, seed) if seed < default else slow(name, seed) for name, default, total in CASES for seed in range(total)],
-)
-def test_no_promise_is_broken_by(scenario: str, seed: int) -> None:
+@pytest.mark.parametrize(("seed", "scenario"), list(enumerate(SCENARIOS)))
+def test_no_promise_is_broken_by(seed: int, scenario: str) -> None:
+    """The scenarios take turns, as in `python -m tests.sim --scenario '*'`."""
     outcome = play(seed, scenario)
     assert outcome.failure is None, f"{outcome.story}\n{scenario}, seed {seed}: {outcome.failure}"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.selection import seeds, slow
+from tests.selection import slow
 from tests.sim.sources.mutants import MUTANTS
 from tests.sim.sources.scenario import FAULTS, play
 
@@ -24,7 +24,7 @@ RARE = ("narrower-before-wider", "lost-source-forgotten")
 """Few seeds catch these, so the search is long whenever a change of the code changes the schedules."""
 
 
-@pytest.mark.parametrize("seed", seeds(len(FAULTS), 100))
+@pytest.mark.parametrize("seed", range(4 * len(FAULTS)))
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.sources --replay {seed}"
 
