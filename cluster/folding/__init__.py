@@ -16,6 +16,7 @@ docs/reference/rules.md for the language.
     hints              finds expressions that can never be true
     keys               computes grouping keys (`per`)
 
+    outages            the recent outages, which timers do not count
     rows               the `Rule` interface, and its inputs, results and limits
     windows            sliding windows and other accumulators
     compiled           compiles expressions to functions
