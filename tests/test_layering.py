@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[1]
 PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
-    ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts"),
+    ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts", "files"),
     ("wire", "yaml_lines", "past"),
     ("language",),
     ("folding",),
@@ -41,7 +41,15 @@ FLOORS = (
 PARTS = {"verdict": "admin"}
 """Top-level modules of `cluster/` that count as part of another component."""
 
-EDGES = ("cluster.client", "cluster.sdk", "cluster.testing", "cluster.readings", "cluster.output", "cluster.spark")
+EDGES = (
+    "cluster.files",
+    "cluster.client",
+    "cluster.sdk",
+    "cluster.testing",
+    "cluster.readings",
+    "cluster.output",
+    "cluster.spark",
+)
 """The parts of `cluster/` that may use sockets, files or an event loop. The rest is pure logic."""
 
 ACTING = {
@@ -91,7 +99,7 @@ ALLOWED = {
     ("cluster.index.generate", "pathlib"): "a tool for developers that reads sources and writes a file",
     ("cluster.index.kernels", "os"): "compiled code is kept on disk",
     ("cluster.index.kernels", "pathlib"): "compiled code is kept on disk, under a digest of its sources",
-    ("cluster.index.kernels", "tempfile"): "compiled code is written aside first",
+    ("cluster.index.kernels", "cluster.files"): "compiled code is kept on disk",
 }
 
 LIGHT = {"msgspec", "msgpack"}
@@ -216,8 +224,9 @@ def test_only_actors_import_ray() -> None:
 def test_what_decides_has_no_clock_socket_or_thread() -> None:
     for name, target in all_imports():
         if not any(is_part(name, acting) for acting in ("actors", *EDGES)):
-            assert target.split(".")[0] not in ACTING or (name, target) in ALLOWED, f"{name} imports {target}"
-            assert not any(is_part(target, edge) for edge in EDGES) or name == "cluster", f"{name} imports {target}"
+            is_edge = name != "cluster" and any(is_part(target, edge) for edge in EDGES)
+            acts = is_edge or target.split(".")[0] in ACTING
+            assert not acts or (name, target) in ALLOWED, f"{name} imports {target}"
 
 
 def test_exceptions_are_used() -> None:

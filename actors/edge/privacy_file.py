@@ -10,9 +10,10 @@ import secrets
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.storage.users_file import stamp_of, write_users
+from actors.storage.users_file import stamp_of
 from cluster.config import read_lines, settings_from
 from cluster.errors import ConfigError
+from cluster.files import replace_file
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import PrivacySettings
 
@@ -26,7 +27,7 @@ def site_salt(directory: Path) -> bytes:
     """Return the secret with which the privacy rules hash keys. The first call creates it in the data directory."""
     path = directory / SALT_FILE
     if not path.exists():
-        write_users(path, secrets.token_hex(16))
+        replace_file(path, secrets.token_hex(16).encode(), keeps_owner=True)
     return path.read_bytes()
 
 

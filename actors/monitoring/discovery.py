@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import msgspec
 
+from cluster.files import replace_file
 from cluster.messages import COORDINATOR_PEER, Peer
 
 FILE_NAME = "metrics-targets.json"
@@ -73,7 +73,5 @@ class TargetsFile:
 
     def _write(self, document: bytes) -> None:
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        aside = self._path.with_suffix(".new")
-        aside.write_bytes(document)
-        os.replace(aside, self._path)
+        replace_file(self._path, document, mode=0o666, durable=False)  # each coordinator writes it again
         self._written = document

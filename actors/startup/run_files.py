@@ -22,6 +22,7 @@ import msgspec
 from actors.process_table import started_at
 from cluster.config import Config, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.files import replace_file
 
 log = logging.getLogger("kittiwake")
 RUN_FILE = "run.json"
@@ -201,11 +202,7 @@ def is_process(run: RunFile) -> bool:
 
 
 def _write(path: Path, run: RunFile) -> None:
-    temporary = path.with_suffix(".new" if run.pid else f".{os.getpid()}.new")  # any command may write a cache
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(msgspec.json.encode(run))
-    temporary.replace(path)
+    replace_file(path, msgspec.json.encode(run), durable=False)  # describes processes, which a power loss ends
 
 
 def _settings_of(run: RunFile, directory: Path) -> Config:

@@ -15,6 +15,7 @@ from actors.storage.database import Fenced
 from cluster.config import Config
 from cluster.coordinator.lease import Lease
 from cluster.errors import KittiwakeError
+from cluster.files import replace_file
 
 if TYPE_CHECKING:
     from actors.storage.postgres import Postgres
@@ -91,10 +92,8 @@ def read_alive_file(directory: Path, run: str) -> tuple[str | None, CoordinatorA
 
 
 def write_alive_file(directory: Path, run: str, node: str, address: CoordinatorAddress) -> None:
-    path = directory / ALIVE_FILE
-    aside = path.with_suffix(".new")
-    aside.write_text(f"{run} {node} {address.term} {address.host} {address.port}")
-    aside.replace(path)
+    record = f"{run} {node} {address.term} {address.host} {address.port}"
+    replace_file(directory / ALIVE_FILE, record.encode(), mode=0o666, durable=False)  # a power loss ends the launch
 
 
 def read_lease(postgres: Postgres) -> Lease:

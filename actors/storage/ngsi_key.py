@@ -7,9 +7,10 @@ import secrets
 from pathlib import Path
 
 from actors.storage.shared_store import open_store
-from actors.storage.users_file import locked, write_users
+from actors.storage.users_file import locked
 from cluster.config import Config
 from cluster.errors import ConfigError
+from cluster.files import replace_file
 
 NGSI_KEY = "ngsi.key"
 """The name of both the file and the store's document."""
@@ -17,13 +18,13 @@ NGSI_KEY = "ngsi.key"
 
 async def ngsi_key(config: Config) -> bytes:
     """Return the cluster's secret key, which the first call creates. Raises KittiwakeError."""
-    new, path = secrets.token_hex(32), config.directory / NGSI_KEY
+    new, path = secrets.token_hex(32).encode(), config.directory / NGSI_KEY
     if config.store.url is not None:
-        return await asyncio.to_thread(_stored_key, config, new.encode())
+        return await asyncio.to_thread(_stored_key, config, new)
     try:
         async with locked(path):
             if not path.exists():
-                write_users(path, new)
+                replace_file(path, new, keeps_owner=True)
         return path.read_bytes().strip()
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from error

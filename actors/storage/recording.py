@@ -11,7 +11,7 @@ everything until real time catches up.
 
 from __future__ import annotations
 
-import os
+import io
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +23,7 @@ from pyarrow import parquet
 from autoscaler.inputs.recording import SCHEMA, RecordingError, Row, check_schema, intervals_of, rows_of, table_of
 from autoscaler.inputs.signals import Signals
 from cluster.clock import SLACK_S, SteadyClock
+from cluster.files import replace_file
 
 ROTATE_S: Final = 300.0
 BYTES_MAX: Final = 256 << 20
@@ -91,16 +92,9 @@ class Recorder:
 
 def write(path: Path, rows: Iterable[Row]) -> None:
     """Write the rows to a Parquet file atomically."""
-    aside = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        with open(aside, "wb") as file:
-            parquet.write_table(table_of(rows), file, compression="zstd")
-            file.flush()
-            os.fsync(file.fileno())
-        os.replace(aside, path)
-    finally:
-        with suppress(FileNotFoundError):
-            aside.unlink()
+    content = io.BytesIO()
+    parquet.write_table(table_of(rows), content, compression="zstd")
+    replace_file(path, content.getvalue(), mode=0o666)
 
 
 class Recording:

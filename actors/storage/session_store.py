@@ -31,6 +31,7 @@ from actors.storage.session_tables import (
     recover,
 )
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
+from cluster.files import sync_folder
 
 FORMAT = 4
 """The version of the session database's format. Files of all earlier versions can still be opened."""
@@ -122,6 +123,8 @@ class DeadLetters:
         file = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         size = os.fstat(file).st_size
         try:
+            if not size:
+                sync_folder(self._path.parent)  # the file is new, and its predecessor may have been renamed
             while data:
                 data = data[os.write(file, data) :]
             os.fsync(file)

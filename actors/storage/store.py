@@ -18,6 +18,7 @@ import msgspec
 from actors.storage.database import StoreError, open_database, transaction
 from cluster.coordinator.operations import HISTORY
 from cluster.coordinator.stored_state import Operation, StoredState, decode_operation, decode_state
+from cluster.files import replace_file
 
 FORMAT = 7
 """The version of this database's format (SQLite's user_version). Files of all earlier versions can still be read.
@@ -98,9 +99,7 @@ class AutoscalerFile:
         return self._autoscaler_path.read_bytes() if self._autoscaler_path.exists() else None
 
     def write_autoscaler(self, state: bytes) -> None:
-        temporary = self._autoscaler_path.with_suffix(".new")
-        temporary.write_bytes(state)
-        temporary.replace(self._autoscaler_path)
+        replace_file(self._autoscaler_path, state, mode=0o666)
 
 
 class CoordinatorStore(AutoscalerFile):

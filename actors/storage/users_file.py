@@ -25,6 +25,7 @@ from actors.storage.locks import UNSUPPORTED
 from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.files import replace_file
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
@@ -89,7 +90,7 @@ class UsersReader:
         """
         try:
             if self._last_good != self.saved_files():
-                write_users(self._copy, msgspec.json.encode(self._last_good).decode())
+                replace_file(self._copy, msgspec.json.encode(self._last_good), keeps_owner=True)
         except OSError:
             self._is_saved = False  # read-only folder: the in-memory contents are newer than the saved copy
         else:
@@ -250,18 +251,5 @@ async def locked(path: Path) -> AsyncIterator[None]:
 
 
 def write_users(path: Path, text: str) -> None:
-    path = path.resolve()
-    aside = path.with_name(f".{path.name}.new")
-    aside.unlink(missing_ok=True)
-    try:
-        with os.fdopen(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            owner = (path if path.exists() else path.parent).stat()
-            if owner.st_uid != os.geteuid():
-                os.fchown(file.fileno(), owner.st_uid, owner.st_gid)  # keep the owner when run as root
-            file.write(text.encode())
-            file.flush()
-            os.fsync(file.fileno())
-        aside.replace(path)
-    except BaseException:
-        aside.unlink(missing_ok=True)
-        raise
+    """Durably replace the users file, or the file that it links to. Raises OSError."""
+    replace_file(path.resolve(), text.encode(), keeps_owner=True)

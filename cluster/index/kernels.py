@@ -10,13 +10,14 @@ from __future__ import annotations
 import ctypes
 import hashlib
 import os
-import tempfile
 from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 from llvmlite import binding
+
+from cluster.files import replace_file
 
 BITCODE = Path(__file__).with_name("kernels.bc")
 _ARGUMENTS = {
@@ -130,7 +131,4 @@ def _read(path: Path) -> bytes | None:
 
 def _write(path: Path, code: bytes) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=path.stem, delete=False) as file:
-        file.write(hashlib.sha256(code).digest() + code)
-        os.fchmod(file.fileno(), 0o644)
-    os.replace(file.name, path)
+    replace_file(path, hashlib.sha256(code).digest() + code, mode=0o644, durable=False)  # `_read` detects a torn file

@@ -5,12 +5,12 @@ The key is kept in the store if the cluster has one, and otherwise in a file tha
 
 from __future__ import annotations
 
-import os
 import secrets
 
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document, open_store
 from cluster.config import Config
+from cluster.files import replace_file
 
 KEY_FILE = "console.key"
 
@@ -23,10 +23,7 @@ def new_key(config: Config) -> str:
             store.documents.put(KEY_FILE, key.encode())
         return key
     config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = config.directory / f"{KEY_FILE}.new"
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="ascii") as file:
-        file.write(f"{key}\n")
-    temporary.replace(config.directory / KEY_FILE)
+    replace_file(config.directory / KEY_FILE, f"{key}\n".encode())
     return key
 
 

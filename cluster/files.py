@@ -1,0 +1,46 @@
+"""Replaces local files atomically, and makes changes to a folder survive a power loss."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+
+def replace_file(
+    path: Path, data: bytes, *, mode: int = 0o600, durable: bool = True, keeps_owner: bool = False
+) -> None:
+    """Create or replace a file, so that a reader sees either all of the old content or all of the new. Raises OSError.
+
+    Args:
+        mode: The permissions of the new file, before the umask is applied.
+        durable: Whether the new content survives a power loss. Otherwise, a power loss may leave an empty file.
+        keeps_owner: Whether the file gets the owner of the old file, or else of its folder, as root's commands need.
+    """
+    draft = path.with_name(f".{path.name}.{os.urandom(4).hex()}.new")  # unique, as not every writer holds a lock
+    try:
+        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+            if keeps_owner and (owner := (path if path.exists() else path.parent).stat()).st_uid != os.geteuid():
+                os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
+            file.write(data)
+            if durable:
+                file.flush()
+                os.fsync(file.fileno())
+        draft.replace(path)
+    except BaseException:
+        draft.unlink(missing_ok=True)
+        raise
+    if durable:
+        sync_folder(path.parent)
+
+
+def sync_folder(folder: Path) -> None:
+    """Flush a folder's entries to stable storage. Syncing a file does not cover its creation or its renaming."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # some network file systems cannot sync a folder
+            raise
+    finally:
+        os.close(descriptor)

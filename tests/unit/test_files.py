@@ -1,0 +1,80 @@
+"""Files that must survive a power loss are synced before they get their name, and their folder afterwards."""
+
+import asyncio
+import errno
+import os
+import stat
+
+import pytest
+
+from actors.edge.privacy_file import site_salt
+from actors.storage import recording
+from actors.storage.ngsi_key import ngsi_key
+from actors.storage.session_store import DeadLetters
+from actors.storage.store import AutoscalerFile
+from actors.storage.users_file import write_users
+from actors.web.console.key import new_key
+from cluster.config import Config
+from cluster.files import replace_file
+
+
+@pytest.fixture
+def syncs(monkeypatch):
+    """Record each sync: the size of a file, or the names in a folder."""
+    found = []
+
+    def record(descriptor):
+        status = os.fstat(descriptor)
+        found.append(sorted(os.listdir(descriptor)) if stat.S_ISDIR(status.st_mode) else status.st_size)
+
+    monkeypatch.setattr(os, "fsync", record)
+    return found
+
+
+WRITERS = {
+    "users.yaml": lambda folder: write_users(folder / "users.yaml", "users: {}"),
+    "autoscaler.json": lambda folder: AutoscalerFile(folder).write_autoscaler(b"{}"),
+    "privacy.salt": site_salt,
+    "ngsi.key": lambda folder: asyncio.run(ngsi_key(Config(data_directory=str(folder)))),
+    "console.key": lambda folder: new_key(Config(data_directory=str(folder))),
+    "signals.parquet": lambda folder: recording.write(folder / "signals.parquet", []),
+}
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_the_whole_file_is_synced_and_then_its_name(name, tmp_path, syncs):
+    WRITERS[name](tmp_path)
+    assert syncs == [(tmp_path / name).stat().st_size, [name]]
+
+
+def test_the_name_of_a_new_or_rotated_dead_letter_file_is_synced(tmp_path, syncs):
+    letters = DeadLetters(tmp_path / "letters", 4)
+    for _ in range(3):
+        letters.add([b"a"])
+    assert syncs == [["letters"], 2, 4, ["letters", "letters.1"], 2]
+
+
+def test_a_file_that_need_not_be_durable_is_not_synced(tmp_path, syncs):
+    replace_file(tmp_path / "file", b"new", durable=False)
+    assert (syncs, (tmp_path / "file").read_bytes()) == ([], b"new")
+
+
+def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch):
+    def fail(_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    replace_file(tmp_path / "file", b"old")
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(OSError, match="No space"):
+        replace_file(tmp_path / "file", b"new")
+    assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"file": b"old"}
+
+
+def test_a_file_system_that_cannot_sync_folders_is_usable(tmp_path, monkeypatch):
+    def sync_only_files(descriptor):
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr(os, "fsync", sync_only_files)
+    replace_file(tmp_path / "file", b"new")
+    assert (tmp_path / "file").read_bytes() == b"new"
