@@ -67,7 +67,7 @@ weak_option = click.option(
     "password. `kittiwake up` names such users.",
 )
 yes_option = click.option(
-    "--yes", is_flag=True, help="For the first user: disconnect anonymous clients without confirmation."
+    "--yes", is_flag=True, help="For the first user: do not ask on a terminal before disconnecting anonymous clients."
 )
 
 
@@ -431,13 +431,14 @@ def _change(config: Config, edit: Edit, secret: str | None = None, name: str | N
 
 
 def _confirm(connections: int) -> None:
-    """Ask for confirmation before disconnecting clients that have no login. Raises click.Abort if declined."""
+    """Warn that clients without a login will be disconnected. On a terminal, ask, and raise click.Abort if declined."""
     if not connections:
         return
-    warning = f"{plural(connections, 'client')} connected without a login will be disconnected"
-    if not sys.stdin.isatty():
-        raise CommandFailure(f"{warning}, as this is the first user; --yes accepts that")
-    click.confirm(f"This is the first user: {warning}. Go on?", abort=True, err=True)
+    warning = f"This is the first user: {plural(connections, 'client')} connected without a login will be disconnected"
+    if sys.stdin.isatty():
+        click.confirm(f"{warning}. Go on?", abort=True, err=True)
+    else:
+        click.echo(f"{warning}.", err=True)  # a script cannot answer, and must not fail because a client is connected
 
 
 def _new_secret(asks: bool, accepts_weak: bool) -> tuple[StoredSecret, str | None]:

@@ -23,6 +23,18 @@ from cluster.users.usage import Usage
 MEASURE_S = 1.1
 """Usage is sampled twice, this many seconds apart, because measuring a rate takes at least one second."""
 USAGE_COLUMNS = ("CONNECTIONS", "SUBSCRIPTIONS", "FILTER BYTES", "PUBLISHES/S", "RECEIVES/S", "HELD BY")
+METHODS = {
+    "secret": "a secret",
+    "password": "a password",
+    "weak_password": "a weak password",
+    "mosquitto_password": "a Mosquitto password",
+    "anonymous": "nothing (anonymous)",
+    "certificate": "the certificate of {name}",
+    "token": "a token",
+    "token_or_directory": "a token or the directory",
+    "internal": "the cluster's own secret",
+}
+"""The table's text for each login method of the JSON output."""
 
 
 def show_users(config: Config, *, as_json: bool) -> None:
@@ -33,9 +45,11 @@ def show_users(config: Config, *, as_json: bool) -> None:
     documents: list[dict[str, object]] = []
     for name in dict.fromkeys([*users, *(usage or ())]):
         one = users.get(name)
-        unlisted = "the cluster's own secret" if name == INTERNAL_USER else "a token or the directory"
-        rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", unlisted))
+        unlisted = "internal" if name == INTERNAL_USER else "token_or_directory"
+        rows.append((name, one.role, _logs_in_by(one)) if one else (name, "", METHODS[unlisted]))
         documents.append({"name": name, "role": one.role if one else None, "disabled": bool(one and one.disabled)})
+        documents[-1]["logins"] = _logins(one) if one else [{"method": unlisted}]
+        documents[-1]["listeners"] = one.listeners if one else ()
         if one is not None and one.attributes:
             documents[-1]["attributes"] = one.attributes
         if usage is not None:
@@ -79,16 +93,24 @@ def _cells(usage: Usage) -> tuple[str, ...]:
     return (*(f"{number:,.0f}" for number in numbers), ", ".join(sorted(usage.held_by)))
 
 
-def _logs_in_by(one: User) -> str:
-    ways = []
+def _logins(one: User) -> list[dict[str, str]]:
+    logins = []
     for text in one.secrets:
         secret, until = parse_secret(text), text.partition(" until ")[2]
-        kind = "a password" if secret.iterations is None else "a Mosquitto password"
-        kind = "a weak password" if secret.is_weak else kind if secret.salt else "a secret"
-        ways.append(kind + (f" until {until}" if until else ""))
+        method = "password" if secret.iterations is None else "mosquitto_password"
+        method = "weak_password" if secret.is_weak else method if secret.salt else "secret"
+        logins.append({"method": method} | ({"until": until} if until else {}))
     if one.anonymous:
-        ways.append("nothing (anonymous)")
+        logins.append({"method": "anonymous"})
     if one.certificate:
-        ways.append(f"the certificate of {one.certificate}")
+        logins.append({"method": "certificate", "name": one.certificate})
+    return logins or [{"method": "token"}]
+
+
+def _logs_in_by(one: User) -> str:
+    ways = (
+        METHODS[login["method"]].format_map(login) + (f" until {login['until']}" if "until" in login else "")
+        for login in _logins(one)
+    )
     where = f" on {', '.join(one.listeners)}" if one.listeners else ""
-    return ("disabled: " if one.disabled else "") + (", ".join(ways) or "a token") + where
+    return ("disabled: " if one.disabled else "") + ", ".join(ways) + where

@@ -133,7 +133,9 @@ def test_users_are_disabled_enabled_given_roles_and_removed(path: Path) -> None:
     user("role", "anna", "subscriber")
     assert (one(path, "anna").disabled, one(path, "anna").role) == (False, "subscriber")
     assert user("remove", "gate").exit_code == 0
-    assert json.loads(user("list", "--json").stdout) == [{"name": "anna", "role": "subscriber", "disabled": False}]
+    assert json.loads(user("list", "--json").stdout) == [
+        {"name": "anna", "role": "subscriber", "disabled": False, "logins": [{"method": "secret"}], "listeners": []}
+    ]
 
 
 def test_a_change_ends_when_it_is_in_force_everywhere(cluster: UserCluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,14 +159,25 @@ def test_without_a_coordinator_the_change_is_written_and_not_in_force_yet(cluste
     assert one(path, "anna").disabled
 
 
-def test_who_is_connected_without_a_login_is_not_cut_off_unasked(cluster: UserCluster, path: Path) -> None:
+@pytest.mark.parametrize("words", [("add", "anna"), ("import", "anna.csv")])
+def test_a_script_adds_the_first_user_with_a_warning(cluster, path, words, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("anna.csv").write_text("user,depot\nanna,3\n")
     cluster.connect("lab")
-    result = user("add", "anna", "--role", "operator")
-    assert (result.exit_code, result.stdout) == (1, "")
-    assert "1 client connected without a login will be disconnected, as this is the first user; --yes" in result.stderr
-    assert not path.exists()
-    assert user("add", "anna", "--role", "operator", "--yes").exit_code == 0
-    assert user("add", "eva", "--role", "operator").exit_code == 0, "everybody who is connected has a login"
+    result = user(*words, "--role", "operator")
+    assert result.exit_code == 0
+    assert "first user: 1 client connected without a login will be disconnected" in result.stderr
+    assert one(path, "anna").role == "operator"
+    assert "disconnected" not in user("add", "eva", "--role", "operator").stderr
+
+
+@pytest.mark.parametrize(("flags", "answer", "code"), [((), "n\n", 1), ((), "y\n", 0), (("--yes",), "", 0)])
+def test_a_terminal_is_asked_before_clients_are_disconnected(cluster, path, flags, answer, code, monkeypatch):
+    terminal = SimpleNamespace(isatty=lambda: True)
+    monkeypatch.setattr("actors.commands.user.sys", SimpleNamespace(stdin=terminal))
+    cluster.connect("lab")
+    result = user("add", "anna", "--role", "operator", *flags, stdin=answer)
+    assert (result.exit_code, path.exists(), "Go on?" in result.stderr) == (code, code == 0, not flags)
 
 
 def test_commands_at_the_same_time_lose_nothing(path: Path) -> None:

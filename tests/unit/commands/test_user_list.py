@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -71,3 +72,14 @@ def test_the_users_are_listed_though_the_cluster_does_not_answer(path, monkeypat
     result = kittiwake("user", "list")
     assert (result.exit_code, len(result.stdout.splitlines())) == (0, 4)
     assert "the users' rates are not known: no answer" in result.stderr
+
+
+def test_the_json_has_the_login_methods(path):
+    kittiwake("user", "add", "guest", "--role", "office", "--anonymous", "--listener", "mqtt")
+    kittiwake("user", "add", "anna", "--role", "office", "--password", "--weak", stdin="short\n")
+    kittiwake("user", "rotate", "anna", "--keep", "1h")
+    until = re.search(r"a weak password until (\S+)", kittiwake("user", "list").stdout)[1]
+    found = {one["name"]: one for one in json.loads(kittiwake("user", "list", "--json").stdout)}
+    assert found["roof"]["logins"] == [{"method": "certificate", "name": "roof.example"}]
+    assert (found["guest"]["logins"], found["guest"]["listeners"]) == ([{"method": "anonymous"}], ["mqtt"])
+    assert found["anna"]["logins"] == [{"method": "secret"}, {"method": "weak_password", "until": until}]
