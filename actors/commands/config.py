@@ -124,7 +124,9 @@ def show(name: str, config_path: str | None) -> None:
     if name in ("service", "edge-service"):
         path = given_config(config_path)
         if path is not None and not Path(path).expanduser().is_file():
-            raise CommandFailure(f"KITTIWAKE_CONFIG is {path}, which is not a file; name the unit's file with --config")
+            # The variable may also name a running cluster, which a unit cannot start.
+            click.echo(f"KITTIWAKE_CONFIG is {path}, which is not a file, so the unit uses the defaults", err=True)
+            path = None
         # Unlike a signal, the command lets `systemctl reload` wait for the result and report an invalid file.
         reload = "/bin/kill -HUP $MAINPID" if path is None else _unit_command("reload", path)
         start = _unit_command("up" if name == "service" else "edge", path)

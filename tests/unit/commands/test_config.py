@@ -77,3 +77,10 @@ def test_the_unit_starts_this_program_with_the_whole_path_of_the_file(tmp_path):
     assert command.startswith("ExecStart=/")
     assert command.endswith(f" up --config '{tmp_path}/100 %% mine.yaml'")
     assert run("show", "local", "--config", settings).exit_code == 2
+
+
+def test_the_unit_is_printed_although_the_variable_names_no_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("KITTIWAKE_CONFIG", str(tmp_path))
+    done = run("show", "service")
+    assert (done.exit_code, " up\n" in done.stdout) == (0, True)
+    assert "not a file, so the unit uses the defaults" in done.stderr
