@@ -43,12 +43,12 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
     from actors.web.addresses import address_lines
     from actors.web.connecting import local_client, remote_client
     from actors.web.files import PageFiles
-    from actors.web.listening import check_files, listen, page_url
+    from actors.web.listening import check_files, listen, page_url, with_api_devices
     from actors.web.server import serve_for_ever
     from actors.web.site import Site
 
     if url is None:
-        config = chosen_config(config_path)
+        config = with_api_devices(chosen_config(config_path), lambda line: click.echo(f"kittiwake: {line}", err=True))
         site = Site(config, partial(local_client, config), files=PageFiles(reread=dev))
     else:
         path = given_config(config_path)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from actors.child_process import ChildProcess
 from actors.storage.users_file import stamp_of
-from actors.web.listening import listen, page_url
+from actors.web.listening import listen, page_url, with_api_devices
 from cluster.config import Config
 
 NICENESS = 5
@@ -61,13 +61,13 @@ async def web_child(
     """Run the web process within the block, or yield None if it is disabled.
 
     Args:
-        say: Receives restart messages.
+        say: Receives warnings and restart messages.
         host: The host in the page's URL if `web.host` is a wildcard address. None uses loopback.
     """
     if not config.web.enabled:
         yield None
         return
     with listen(config.web) as listener:
-        child = WebChild(config, listener, say, host)
+        child = WebChild(with_api_devices(config, say), listener, say, host)
         async with child.run():
             yield child

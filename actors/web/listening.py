@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from collections.abc import Callable
 
 from actors.listener.certificate_files import read_certificate
 from actors.startup.run_files import running_at
@@ -12,7 +13,7 @@ from actors.web.about import About
 from cluster.client.address import join_address
 from cluster.config import Config, WebSettings
 from cluster.config.ngsi import NgsiSettings
-from cluster.errors import KittiwakeError
+from cluster.errors import ConfigError, KittiwakeError
 
 USUAL_PORT = 7380
 BACKLOG = 1024
@@ -30,6 +31,23 @@ def check_files(config: Config) -> None:
     About(config.web)
     if config.web.tls is not None:
         read_certificate(config.web.tls, "web.tls")
+
+
+def with_api_devices(config: Config, warn: Callable[[str], None]) -> Config:
+    """Return the configuration with the rows of `mqtt.devices`, if the HTTP API needs them to read payloads.
+
+    A running cluster's configuration has its rows already, and keeps them even if the file has changed.
+    """
+    devices = config.mqtt.devices
+    if not config.web.api or devices is None or (not isinstance(devices, str) and devices.rows):
+        return config
+    from cluster.readings.devices import with_devices  # slow to import
+
+    try:
+        return with_devices(config)
+    except ConfigError as error:  # this machine may lack the file, and the page and the other routes work without it
+        warn(f"{error}; the HTTP API answers 503 to messages for topics and from LoRaWAN servers")
+        return config
 
 
 def listen(settings: WebSettings | NgsiSettings) -> socket.socket:
