@@ -44,7 +44,10 @@ if TYPE_CHECKING:
 StreamT = TypeVar("StreamT", bound=Stream)
 
 TAKE_MAX = 256
-"""Maximum notifications fetched from the event loop at once. Unless durable, they then count as consumed."""
+"""Notifications fetched from the event loop at once, unless `take` asks for more.
+
+Unless durable, they then count as consumed.
+"""
 
 
 def connect_sync(
@@ -128,6 +131,11 @@ class BlockingClient:
     def url(self) -> str:
         """The cluster URL for a future connection, including addresses learned from the broker; see `Client.url`."""
         return self._client.url
+
+    @property
+    def partner(self) -> str | None:
+        """The URL of the partner cluster that serves this client because its own is overloaded, or None."""
+        return self._client.partner
 
     @property
     def instance(self) -> int:
@@ -386,8 +394,8 @@ class BlockingStream(Generic[StreamT]):
         self._thread = thread
         self._stream = stream
         self._taken: deque[Notification] = deque()
-        self._unreported: deque[Notification] = deque()
-        """Durable notifications already returned to the program, of which the event loop has not been informed yet."""
+        self._unreported: deque[list[Notification]] = deque()
+        """The durable notifications that each call has returned, of which the event loop has not been informed yet."""
         self._report_due = False
 
     @property
@@ -421,31 +429,49 @@ class BlockingStream(Generic[StreamT]):
             TimeoutError: Nothing arrived within `timeout_s`. No notification is lost.
         """
         if not self._taken:
-            seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")
-            try:
-                self._taken.extend(self._thread.run(self._take(seconds)))
-            except ConnectionLostError:
-                if not self._thread.stopped:
-                    raise
-                # The event loop has stopped, so read its remaining queue directly.
-                self._thread.stop()
-                self._taken.extend(self._stream._rest())
+            self._fetch(TAKE_MAX, timeout_s)
         if not self._taken:
             return None
         notification = self._taken.popleft()
         if notification.position:
-            self._hand(notification)
+            self._hand([notification], notification.redelivered)
         return notification
 
-    def _hand(self, notification: Notification) -> None:
-        """Inform the event loop that the program received this notification, before it handles any later call."""
-        self._unreported.append(notification)
-        if self._report_due and not notification.redelivered:
+    def take(self, limit: int = 1024, *, timeout_s: Duration | None = None) -> list[Notification]:
+        """Wait for at least one notification, and return up to `limit`, or none at the end of the stream.
+
+        Raises:
+            TimeoutError: Nothing arrived within `timeout_s`. No notification is lost.
+        """
+        if limit < 1:
+            raise ValueError(f"limit is {limit}, at least 1 is needed")
+        if not self._taken:
+            self._fetch(max(limit, TAKE_MAX), timeout_s)
+        taken = [self._taken.popleft() for _ in range(min(limit, len(self._taken)))]
+        if durable := [notification for notification in taken if notification.position]:
+            self._hand(durable, any(notification.redelivered for notification in durable))
+        return taken
+
+    def _fetch(self, limit: int, timeout_s: Duration | None) -> None:
+        seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")
+        try:
+            self._taken.extend(self._thread.run(self._take(limit, seconds)))
+        except ConnectionLostError:
+            if not self._thread.stopped:
+                raise
+            # The event loop has stopped, so read its remaining queue directly.
+            self._thread.stop()
+            self._taken.extend(self._stream._rest())
+
+    def _hand(self, notifications: list[Notification], redelivered: bool) -> None:
+        """Inform the event loop that the program received these notifications, before it handles any later call."""
+        self._unreported.append(notifications)
+        if self._report_due and not redelivered:
             return
         self._report_due = True
-        with contextlib.suppress(ConnectionLostError):  # after a close, the broker redelivers the notification
-            if notification.redelivered:
-                self._thread.run(self._report())  # wait, because processing it may crash the program again
+        with contextlib.suppress(ConnectionLostError):  # after a close, the broker redelivers the notifications
+            if redelivered:
+                self._thread.run(self._report())  # wait, because processing them may crash the program again
             else:
                 self._thread.submit(self._report())
 
@@ -453,7 +479,7 @@ class BlockingStream(Generic[StreamT]):
         self._report_due = False
         while self._unreported:
             self._stream._acknowledge_previous()
-            self._stream._hand((self._unreported.popleft(),))
+            self._stream._hand(self._unreported.popleft())
 
     def close(self) -> None:
         """Close the stream and discard its queued notifications."""
@@ -469,9 +495,9 @@ class BlockingStream(Generic[StreamT]):
         except ConnectionLostError:
             return  # closing the client has already closed the stream
 
-    async def _take(self, timeout_s: float | None) -> list[Notification]:
+    async def _take(self, limit: int, timeout_s: float | None) -> list[Notification]:
         async with asyncio.timeout(timeout_s):
-            return await self._stream._take_out(TAKE_MAX)
+            return await self._stream._take_out(limit)
 
     def __enter__(self) -> Self:
         return self
@@ -525,6 +551,10 @@ class BlockingSubscription(BlockingStream[Subscription]):
     def current(self) -> None:
         """Ask the subscription's rule to resend its state, such as active alarms; see `Subscription.current`."""
         self._thread.run(self._stream.current())
+
+    def fit(self) -> Fit:
+        """Check the filter against the attributes of recent publications; see `Subscription.fit`."""
+        return self._thread.run(self._stream.fit())
 
     def update(self, filter: FilterLike) -> None:
         """Atomically replace the filter; see `Subscription.update`."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import inspect
 import subprocess
 import sys
 import threading
@@ -14,6 +15,10 @@ from typing import Any
 import pytest
 
 from cluster import connect, connect_sync
+from cluster.client import blocking, streams
+from cluster.client.blocking_source import BlockingSource
+from cluster.client.client import Client
+from cluster.client.source import Source
 from cluster.errors import ConfigError, ConnectionLostError, FilterError, RejectedError
 from cluster.wire import frames
 from tests.unit.client_broker import Behaviour, Broker
@@ -264,3 +269,38 @@ def test_a_forked_process_gets_an_error_and_leaves_the_parent_connected():
         done = subprocess.run([sys.executable, "-c", FORKS, server.url], capture_output=True, text=True, check=True)
         assert done.stdout.split() == ["forked"] * 3
         assert [attributes for _, attributes in server.broker.link.publications()] == [{"n": 2}]
+
+
+@pytest.mark.parametrize(
+    ("original", "twin"),
+    [
+        (Client, blocking.BlockingClient),
+        (streams.Stream, blocking.BlockingStream),
+        (streams.Subscription, blocking.BlockingSubscription),
+        (streams.SubscriptionGroup, blocking.BlockingSubscriptionGroup),
+        (Source, BlockingSource),
+    ],
+)
+def test_the_blocking_classes_have_every_public_member_and_parameter(original, twin):
+    def members(kind):
+        found = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}
+        methods = {name: inspect.signature(one) for name, one in found.items() if callable(one)}
+        parameters = ((name, one) for name, signature in methods.items() for one in signature.parameters.values())
+        return {*found, *(f"{name}({one.name}={one.default!r})" for name, one in parameters)}
+
+    assert members(original) - members(twin) == set()
+
+
+def test_take_and_get_share_one_order():
+    with serving() as server, connect_sync(server.url) as client:
+        assert client.partner is None
+        subscription = client.subscribe()
+        server.call(server.broker.link.notify, *(({"n": n}, [0]) for n in range(6)))
+        assert [one.attributes["n"] for one in (*subscription.take(2), subscription.get())] == [0, 1, 2]
+        assert [one.attributes["n"] for one in subscription.take()] == [3, 4, 5]
+        with pytest.raises(TimeoutError):
+            subscription.take(timeout_s=0)
+        with pytest.raises(ValueError, match="at least 1"):
+            subscription.take(0)
+        client.close()
+        assert subscription.take() == []

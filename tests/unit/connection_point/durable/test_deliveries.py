@@ -92,6 +92,18 @@ async def test_closing_a_blocking_stream_acknowledges_only_what_it_has_handed_ou
 
 
 @conversation
+async def test_a_blocking_batch_is_acknowledged_when_the_next_is_requested():
+    def job(client):
+        subscription = client.subscribe("n > 0")
+        assert str(subscription.fit()) == str(client.fit(subscription.id))
+        return [[one.attributes["n"] for one in subscription.take(3, timeout_s=60)] for _ in range(2)]
+
+    async with LocalCluster() as local:
+        await queue_up(local, 9)
+        assert [await run_blocking(local, job) for _ in range(2)] == [[[1, 2, 3], [4, 5, 6]], [[4, 5, 6], [7, 8, 9]]]
+
+
+@conversation
 async def test_a_reading_that_crashes_the_program_is_the_only_dead_letter():
     seen = []
     async with LocalCluster() as local:
