@@ -49,7 +49,7 @@ def config_from(
     other = _other_kind(document)
     if other is not None:
         key, text = other
-        raise ConfigError(f"{place_of(source, lines, (key,))}{key}: {text}")
+        raise ConfigError(problem_at(source, lines, (key,), text))
     document = _without_empty_sections(document, Config())
     conditions = document.get("conditions") if isinstance(document, dict) else None
     for name, given in conditions.items() if isinstance(conditions, dict) else ():
@@ -62,10 +62,8 @@ def config_from(
     found = [
         f"{place_of(source, lines, path_of(name))}{name}: {text}" for name, text in contradictions(config, guarded)
     ]
-    found += [
-        f"{place_of(source, lines, ('conditions', name))}conditions.{name}: {text}"
-        for name, text in (wrong_conditions(config) if config.conditions else ())
-    ]
+    wrong = wrong_conditions(config) if config.conditions else ()
+    found += [problem_at(source, lines, ("conditions", name), text) for name, text in wrong]
     found += [problem_at(source, lines, *one) for one in (wrong_sinks(config) if config.sinks else ())]
     if found:
         raise ConfigError("\n".join(found))

@@ -12,12 +12,14 @@ A value exactly at a bound is within the limit. The means follow Directive 2008/
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Literal
 
 from msgspec import Meta, field
 
-from cluster.config import Settings, read_lines, settings_from
+from cluster.config import Places, Settings, read_lines, settings_from
+from cluster.config.documents import problem_at
 from cluster.errors import ConfigError
 from cluster.language.normal import Value
 from cluster.readings.reading import station_name
@@ -111,40 +113,38 @@ def label_of(value: Value) -> str | None:
 
 
 def limits_from(document: object, source: str, lines: Lines | None = None) -> Limits:
-    """Validate a parsed YAML document of limit values. Raises ConfigError, which names the source and the key."""
+    """Validate a parsed YAML document of limit values. Raises ConfigError, which names the source, line and key."""
     found = settings_from(document, Limits, source, lines)
-    names: set[str] = set()
-    for place, limit in enumerate(found.limits):
-        where = f"{source}: limits[{place}]"
-        if limit.name in names:
-            raise ConfigError(f"{where}.name: {limit.name!r} is there twice")
-        names.add(limit.name)
-        if limit.consecutive > 1 and limit.averaging != "hour":
-            raise ConfigError(f"{where}.consecutive: {limit.consecutive}, only hours can be asked for in a row")
-        if limit.averaging == "year" and limit.allowed:
-            raise ConfigError(f"{where}.allowed: {limit.allowed}, a year's mean is there once a year")
-        if limit.averaging == "reading" and limit.allowed:
-            raise ConfigError(f"{where}.allowed: {limit.allowed}, only means have a permitted number of exceedances")
-        _check_bounds(limit, where)
-    for family in found.families():
-        if len(defaults := [limit.name for limit in family if not limit.where]) > 1:
-            raise ConfigError(
-                f"{source}: limits: {defaults[0]!r} and {defaults[1]!r} both apply outside the group of "
-                f"{family[0].name!r}; give one of them `where`, or another `set`"
-            )
-    if not found.limits:
-        raise ConfigError(f"{source}: limits: none")
+    for path, text in _contradictions(found):
+        raise ConfigError(problem_at(source, lines, ("limits", *path), text))
     return found
 
 
-def _check_bounds(limit: Limit, where: str) -> None:
-    if limit.low is None and limit.value is None:
-        raise ConfigError(f"{where}: needs `value` (the upper bound), `low` (the lower bound) or both")
-    for key, bound in (("low", limit.low), ("value", limit.value)):
-        if bound is not None and not math.isfinite(bound):
-            raise ConfigError(f"{where}.{key}: {bound}, expected a finite number")
-    if limit.low is not None and limit.value is not None and limit.low >= limit.value:
-        raise ConfigError(f"{where}.low: {limit.low:g} is not below the upper bound, value: {limit.value:g}")
+def _contradictions(found: Limits) -> Iterator[tuple[Places, str]]:
+    """Yield the path below `limits` and the message of each error that the types do not catch."""
+    places: dict[str, int] = {}
+    for place, limit in enumerate(found.limits):
+        if places.setdefault(limit.name, place) != place:
+            yield (place, "name"), f"{limit.name!r} is there twice"
+        if limit.consecutive > 1 and limit.averaging != "hour":
+            yield (place, "consecutive"), f"{limit.consecutive}, only hours can be asked for in a row"
+        if limit.averaging == "year" and limit.allowed:
+            yield (place, "allowed"), f"{limit.allowed}, a year's mean is there once a year"
+        if limit.averaging == "reading" and limit.allowed:
+            yield (place, "allowed"), f"{limit.allowed}, only means have a permitted number of exceedances"
+        if limit.low is None and limit.value is None:
+            yield (place,), "needs `value` (the upper bound), `low` (the lower bound) or both"
+        for key, bound in (("low", limit.low), ("value", limit.value)):
+            if bound is not None and not math.isfinite(bound):
+                yield (place, key), f"{bound}, expected a finite number"
+        if limit.low is not None and limit.value is not None and limit.low >= limit.value:
+            yield (place, "low"), f"{limit.low:g} is not below the upper bound, value: {limit.value:g}"
+    for family in found.families():
+        if len(defaults := [limit.name for limit in family if not limit.where]) > 1:
+            clash = f"{defaults[0]!r} and {defaults[1]!r} both apply outside the group of {family[0].name!r}"
+            yield (places[defaults[1]],), f"{clash}; give one of them `where`, or another `set`"
+    if not found.limits:
+        yield (), "none"
 
 
 def load_limits(path: str | Path | None = None) -> Limits:

@@ -24,6 +24,7 @@ import msgspec
 from msgspec import Meta
 
 from cluster.config import Places, Settings, settings_from
+from cluster.config.documents import problem_at
 from cluster.errors import ConfigError, FilterError
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.tree import attribute_name, literal
@@ -404,5 +405,4 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
 
 
 def _located(lines: Lines, path: Places, what: str) -> str:
-    key = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
-    return f"{lines.source}:{lines.line(path)}: {key}: {what}"
+    return problem_at(lines.source, lines, path, what)

@@ -84,7 +84,7 @@ ONE = "name: x, set: y, quantity: no2, averaging: hour, value: 1, unit: µg/m³"
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("limits: []", r"limits.yaml: limits: none"),
+        ("limits: []", r"limits.yaml:1: limits: none"),
         ("limit: []", r"limits.yaml:1: limit: no such key \(did you mean limits\?\)"),
         ("limits: [{" + ONE + ", averging: hour}]", r"limits.yaml:1: limits\[0\].averging: no such key"),
         ("limits: [{" + ONE.replace("hour", "month") + "}]", r"limits\[0\].averaging: Invalid enum value 'month'"),
