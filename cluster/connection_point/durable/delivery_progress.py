@@ -52,7 +52,9 @@ class DeliveryProgress:
         self.is_open = False
         """Whether the connection is recorded on disk, so that notifications may be sent."""
         self.sent = 0
-        """The highest position ever sent."""
+        """The highest position that is known to have been sent."""
+        self.inherited = 0
+        """The last position that an earlier process or connection point may have sent."""
         self.ready: deque[int] = deque()
         """The queue positions to send, in order. Those acknowledged or removed meanwhile are skipped."""
         self.flight: dict[int, int] = {}
@@ -168,6 +170,9 @@ class DeliveryProgress:
 
     # Acknowledgements and retries -------------------------------------------------------------------------------------
 
+    def may_have_sent(self, position: int) -> bool:
+        return position <= self.sent or position <= self.inherited
+
     def had(self, position: int) -> bool:
         """Return whether the client may already have received this notification."""
         return position in self.flight or position in self.deliveries
@@ -205,9 +210,14 @@ class DeliveryProgress:
 
     def settled(self, position: int) -> None:
         """Stop tracking an acknowledged or removed notification. Its window slot is freed once that is on disk."""
-        self.deliveries.pop(position, None)
+        was_sent = self.deliveries.pop(position, None) is not None
         if position in self.flight:
             self._free(position)
+        elif was_sent and self.window:
+            # It was sent on an earlier connection. It takes a slot until its removal is on disk, because after a crash
+            # only the first window of the stored queue is flagged as redelivered.
+            self._used += 1
+            self._freed += 1
 
     def _free(self, position: int) -> None:
         self.delayed.pop(position, None)
@@ -241,7 +251,7 @@ class DeliveryProgress:
         assert all(position in queue.entries for position in self.flight)
         assert all(position in queue.entries for position in self.deliveries)
         assert self.delayed.keys() <= self.flight.keys()
-        assert len(self.flight) <= self._used <= self.window or not self.window
+        assert len(self.flight) <= min(self._used, self.window)
         assert all(position <= queue.stored for position in self.flight), "sent and not stored"
         assert not queue.unstored.intersection(self.flight), "sent and not stored"
 

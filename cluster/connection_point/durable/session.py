@@ -185,9 +185,11 @@ class DurableSession(SessionQueue):
         session._settlement.only(session._redelivered_for)
         # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
         delivery_progress.sent = max((session._state().sent, *delivery_progress.deliveries))
+        first_place = session._places.first
+        last = queue.stored if first_place is None else first_place[1].last
+        # Drops at the quota do not wait for the disk, so the client may be further than one window into this queue.
+        delivery_progress.inherited = last
         if state.window:
-            first_place = session._places.first
-            last = queue.next if first_place is None else first_place[1].last
             may_go = [position for position in queue.entries if position <= last]
             session._settlement.unacknowledged(may_go[: state.window])
             journal.changed(session)
@@ -636,6 +638,7 @@ class DurableSession(SessionQueue):
         delivery_progress.deliveries = decode_deliveries(deliveries)
         delivery_progress.counted = True
         delivery_progress.sent = max((state.sent, *delivery_progress.deliveries))
+        delivery_progress.inherited = state.next_position - 1
         self._resume_places(state)
         theirs = {(publisher, instance): sequence for publisher, instance, sequence in marks}
         for origin, sequence in theirs.items():

@@ -69,7 +69,7 @@ class Settlement:
 
     def consume(self, position: int) -> bool:
         """Acknowledge all notifications up to this position. Return False if it was never sent."""
-        if not 0 <= position <= self._delivery_progress.sent:
+        if position < 0 or not self._delivery_progress.may_have_sent(position):
             return False
         entries = self._queue.entries
         while entries:
@@ -86,7 +86,7 @@ class Settlement:
         """
         queue, progress = self._queue, self._delivery_progress
         for position in positions:
-            if position > progress.sent:
+            if not progress.may_have_sent(position):
                 return False
             if position in queue.entries:
                 queue.remove(position)
@@ -99,7 +99,7 @@ class Settlement:
         The client has reported that it passed them to its application. Returns False if a position was never sent.
         """
         for position in positions:
-            if position > self._delivery_progress.sent:
+            if not self._delivery_progress.may_have_sent(position):
                 return False
             if position in self._queue.entries:
                 self._delivery_progress.count(position)
@@ -113,7 +113,7 @@ class Settlement:
         """
         progress = self._delivery_progress
         for position in positions:
-            if position > progress.sent:
+            if not progress.may_have_sent(position):
                 return False
             if position not in progress.flight or position in progress.delayed:
                 continue  # already settled or refused, or sent on an earlier connection and due again anyway
@@ -128,7 +128,7 @@ class Settlement:
     def reject(self, rejections: Iterable[tuple[int, str]]) -> bool:
         """Make dead letters of these (position, reason) pairs. Return False if a position was never sent."""
         for position, error in rejections:
-            if position > self._delivery_progress.sent:
+            if not self._delivery_progress.may_have_sent(position):
                 return False
             if position in self._queue.entries:
                 self._remove(self._queue.entries[position], REJECTED, error[:REASON_BYTES])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain, repeat
+
 import pytest
 
 from cluster.config import Config
@@ -14,10 +16,11 @@ from cluster.messages import (
     Instruction,
     MoveClients,
     Received,
+    Stored,
     Tick,
 )
 from cluster.wire import frames
-from cluster.wire.columns import UINT64, pack
+from cluster.wire.columns import UINT64, pack, unpack
 from tests.unit.connection_point.valid.test_valid_disk import OTHER, Bench
 from tests.unit.edge import START_MS, Edge
 
@@ -90,6 +93,54 @@ def test_who_settles_what_there_is_not_is_sent_off_and_owed_what_it_was(said: fr
     bench.sync()
     notified = [one for one in bench.heard(again) if isinstance(one, frames.Notify)]
     assert [(one.positions, one.redelivered) for one in notified] == [(pack(UINT64, [1, 2, 3]), b"\1\1\1")]
+
+
+def log_in(bench: Bench, window: int) -> int:
+    connection = bench.connect()
+    bench.say(connection, frames.Hello(frames.VERSION, "lab", 5, window, durable=True))
+    bench.drain()
+    return connection
+
+
+def notified(bench: Bench, connection: int) -> list[tuple[int, int]]:
+    """Return (position, redelivered) of the notifications that a connection has received since the last call."""
+    sent = [one for one in bench.heard(connection) if isinstance(one, frames.Notify)]
+    pairs = (zip(unpack(UINT64, one.positions), one.redelivered or repeat(0), strict=False) for one in sent)
+    return list(chain.from_iterable(pairs))
+
+
+def test_acknowledgements_from_an_earlier_connection_open_the_window_only_once_they_are_on_disk() -> None:
+    bench, connection = served()
+    bench.deliver((0, 4, [(bench.session_number(connection), [0])]))
+    bench.close(connection)
+    bench.drain()
+    bench.sync()
+    connection = log_in(bench, 3)
+    opened = bench.disk.sync()
+    bench.say(connection, frames.Consumed(3))
+    bench.feed(Stored(opened))
+    bench.drain()
+    assert notified(bench, connection) == []
+    bench.sync()
+    assert [position for position, _ in notified(bench, connection)] == [4]
+
+
+def test_after_a_crash_a_client_may_acknowledge_any_stored_notification() -> None:
+    """It can be ahead of the flagged window, if the crash has undone drops at the quota."""
+    bench, connection = served()
+    for sequence in range(4, 21):
+        bench.deliver((0, sequence, [(bench.session_number(connection), [0])]))
+    bench.drain()
+    bench.sync()
+    bench = bench.again()
+    connection = log_in(bench, 10)
+    bench.sync()
+    bench.say(connection, frames.Consumed(19))
+    bench.drain()
+    bench.sync()
+    assert notified(bench, connection)[-1] == (20, 0)
+    bench.say(connection, frames.Consumed(21))
+    assert bench.bye(connection).code == "malformed"
 
 
 def test_only_a_durable_session_settles_single_notifications() -> None:
