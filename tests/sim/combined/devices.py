@@ -201,6 +201,8 @@ class Device(MqttClient):
         connection.socket.close()
         await self.run.until(lambda: not self.run.knows(connection.socket))
         await asyncio.sleep(0.2)  # time to reach a persistent session's home connection point
+        # A recovery holds a will back, and a crash of its connection point meanwhile may still lose it.
+        await self.run.until(lambda: not self.run.is_publishing_will(), lambda: "a will is never published")
         if connection.socket.was_lost or not self.run.was_calm(self.login, connection.began):
             return
         # Nothing is kept for a closed connection but its will.

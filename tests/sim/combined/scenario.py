@@ -106,6 +106,12 @@ class Run:
         role = self.network.assembly.roles.get(socket.peer)
         return role is not None and socket.number in role.machine._mqtt.clients
 
+    def is_publishing_will(self):
+        assembly = self.network.assembly
+        return any(
+            assembly.roles[peer].machine.parts.detached_publishers.instances() for peer in assembly.connection_points()
+        )
+
     def was_calm(self, login, since):
         """Return whether no fault or token expiry after time `since` could have discarded the client's will."""
         may_have_expired = login.token_role is not None and self.now - since > self._token_s - 1
