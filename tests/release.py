@@ -30,6 +30,7 @@ class Simulator(NamedTuple):
 
 
 SIMULATORS = (
+    Simulator("tests.autoscale", 2, 1),  # a seed runs every scenario, which takes minutes
     Simulator("tests.sim", 2000, 250),
     Simulator("tests.sim --scenario '*'", 2000, 125),
     Simulator("tests.sim.combined", 2000, 500),
