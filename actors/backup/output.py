@@ -20,6 +20,7 @@ from actors.backup.archive import ArchiveWriter, BackupError, chunks_of
 from actors.storage.output_storage import output_places
 from cluster.config import Config
 from cluster.output.disk import LocalDisk, ReadableDisk
+from cluster.output.identity import id_files
 from cluster.output.manifest import Segment, newest, read_manifest, read_newest, slot_folder, slots_in
 from cluster.output.write_ahead import file_named
 
@@ -68,6 +69,8 @@ class OutputCopy:
                     f"the matched output of slot {slot} cannot be copied{missing}; `kittiwake output verify` checks "
                     "it, and --without-output leaves it out"
                 )
+        for path, data in id_files(self._disk).items():
+            self._archive.add(f"{self._folder}/{path}", [data])
         for name in self._unlisted:
             del self._archive.files[name]
 

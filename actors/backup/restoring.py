@@ -18,9 +18,10 @@ from actors.backup.sessions import rename_sessions
 from actors.storage.store import store_path
 from cluster.config import USERS_FILE
 from cluster.coordinator.stored_state import decode_state, encode_state
+from cluster.files import sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
-from cluster.output.folders import sync_folder
+from cluster.output.identity import retire_ids
 from cluster.output.manifest import Claim, slots_in
 
 STAGING: Final = ".restoring"
@@ -38,6 +39,7 @@ def restore_backup(file: Path, directory: Path) -> Index:
         try:
             _extract(archive, staging, directory)
             rename_sessions(staging)
+            retire_ids(LocalDisk(staging / OUTPUT_FOLDER))
             _record_gap(staging)
             _check_empty(directory, STAGING)
             directory.chmod(0o700)

@@ -100,15 +100,26 @@ def output() -> None:
 @place_argument
 @cluster_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per segment.")
-def list_segments(place: str | None, config_path: str | None, as_json: bool) -> None:
+@click.option("--paths", is_flag=True, help="Print only each segment's full path or URI, for other Parquet readers.")
+def list_segments(place: str | None, config_path: str | None, as_json: bool, paths: bool) -> None:
     """List the committed segments, by slot and offset."""
     import msgspec
 
+    from actors.storage.output_storage import output_location
     from cluster.output.reader import log_on
 
-    with storage_of(config_for(place, config_path)) as storage:
+    if as_json and paths:
+        raise click.UsageError("--json and --paths exclude each other")
+    config = config_for(place, config_path)
+    with storage_of(config) as storage:
         log = log_on(storage.disk)
     segments = log.segments()
+    if paths:
+        root = output_location(config)
+        root = root.partition("?")[0] if "://" in root else root
+        for one in segments:
+            click.echo(f"{root.rstrip('/')}/{one.path}")
+        return
     if as_json:
         for one in segments:
             click.echo(msgspec.json.encode(one))
@@ -129,7 +140,7 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool) -> 
 def verify(ctx: click.Context, place: str | None, config_path: str | None) -> None:
     """Check every segment for bad checksums, gaps in the offsets and duplicate publications.
 
-    Exit code 1 if there are problems. Notes are harmless leftovers of a crash, which the next writer cleans up.
+    Exit code 1 if there are problems. Notes are leftovers that a running or the next writer cleans up.
     """
     from cluster.output.reader import check_there
     from cluster.output.verify import verify as verified

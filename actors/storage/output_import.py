@@ -16,6 +16,7 @@ from actors.storage.store_output import StoreOutput
 from cluster.config import Config
 from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import OutputError
+from cluster.output.identity import id_files
 from cluster.output.manifest import FOLDER, newest, read_newest, slot_folder, slots_in
 from cluster.output.write_ahead import file_named, read_wal
 
@@ -44,6 +45,8 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
         slots = slots_in(source)
         for slot in slots:
             _check_same_log(source, disk, slot)
+        for path, data in id_files(source).items():
+            _copy(disk, path, data)
         files: dict[str, bytes] = {}
         rows = waiting = 0
         for slot in slots:

@@ -326,14 +326,15 @@ class OutputWriter:
             self._emit(OutputCut(cut.token, self._ends(cut.slots)))
             with suppress(ValueError):
                 self._cuts.remove(cut)
+        if asked or stopping:
+            self._writer.tidying.finish()  # before the confirmation, after which the process may be killed
         if asked:
             self._confirm_sealed()
-        if not stopping:
+        if not (stopping or self._is_leaving):
             if sealed or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
                 self._tidied_s = now_s
                 self._tidy()
-            if not self._is_leaving:
-                self._adopt_left()
+            self._adopt_left()
 
     def _ends(self, active: tuple[int, ...]) -> dict[int, int] | None:
         """Return where this log ends and, if `active` is given, where the logs of all other slots end.

@@ -9,6 +9,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     segments     writes Parquet segments
     decoding     reads segments in bounded memory
     manifest     the list of a slot's committed segments
+    identity     the log's ID, which readers save with their offsets
     slot_log     commits segments, and fences old writers
     publishing   copies manifests from a store to object storage
     tidying      compaction and retention
@@ -24,7 +25,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     verify       checks the log's integrity
     number_set   finds duplicate and missing offsets
     disk         the file system interface
-    folders      syncs a local folder, and identifies the machine's boot
+    folders      identifies the machine's boot
     remote_disk  the interface on pyarrow and fsspec file systems
     s3           the interface on S3-compatible object storage
     errors       the exceptions

@@ -1,7 +1,7 @@
 """Converts (seals) the write-ahead files of exit points that no longer exist to Parquet segments.
 
-Such files remain after a crash during scale-in, a restart with fewer exit points, or a shutdown. Two file locks show
-what is still in use:
+Such files remain after a crash during scale-in, a restart with fewer exit points, or a shutdown. The segments that
+those exit points had replaced are deleted too. Two file locks show what is still in use:
 
     owner      per slot, held by its exit point's process for its lifetime
     running    per log, shared by the launcher and all exit points, and held exclusively while an external process
@@ -50,6 +50,7 @@ def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Ad
                 writer = SlotWriter(disk, local, slot, Claim(f"{run}+", 0))
                 try:
                     writer.seal_all()
+                    writer.tidying.finish()
                 finally:
                     rows += writer.sealed_rows
                     writer.close()

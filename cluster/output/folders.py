@@ -1,8 +1,7 @@
-"""What durable local files need from the operating system. Unlike `disk.py`, this module does not need pyarrow."""
+"""Identifies the machine's boot. Unlike `disk.py`, this module does not need pyarrow."""
 
 from __future__ import annotations
 
-import os
 import secrets
 import subprocess
 from contextlib import suppress
@@ -19,12 +18,3 @@ def boot_id() -> str:
         command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     return secrets.token_hex(8)
-
-
-def sync_folder(folder: Path) -> None:
-    """Flush a folder's directory entries to stable storage."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

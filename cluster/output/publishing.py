@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from cluster.output.disk import Disk, write_whole
 from cluster.output.errors import ObjectStorageError
+from cluster.output.identity import ensure_id
 from cluster.output.manifest import Manifest, encode_line, manifest_name, manifest_named, read_newest, slot_folder
 
 
@@ -31,6 +32,7 @@ class ManifestPublisher:
             return
         if not self._number:
             self._check_not_ahead(manifest)
+            ensure_id(self._disk)
         folder = slot_folder(manifest.slot)
         self._number += 1
         name = manifest_name(manifest.term, self._number)

@@ -22,6 +22,7 @@ import pyarrow.compute as pc
 from cluster.output.decoding import read_batches, read_segment
 from cluster.output.disk import Disk, open_disk
 from cluster.output.errors import OffsetsGoneError, OutputError
+from cluster.output.identity import log_ids
 from cluster.output.manifest import (
     FOLDER,
     Lost,
@@ -53,13 +54,23 @@ class Log:
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
+        self.ids: list[str] = []
+        """The IDs by which the log is known; see `identity.py`."""
         self._manifests: dict[int, Manifest] = {}
         self._torn: dict[int, int] = {}
 
     def refresh(self) -> None:
-        """Reload the manifests (segment lists) of all exit points. Raises OutputError if one is corrupt."""
+        """Reload the manifests (segment lists) of all exit points.
+
+        Raises:
+            OutputError: A manifest is corrupt, or another log has replaced this one since the last call.
+        """
         for slot in slots_in(self.disk):
             self.refresh_slot(slot)
+        ids = log_ids(self.disk)  # after the manifests, which may already be those of another log
+        if not set(self.ids) <= set(ids):
+            raise OutputError("was deleted or replaced by another log while it was read", file=str(self.disk))
+        self.ids = ids
 
     def refresh_slot(self, slot: int) -> None:
         """Reload one exit point's manifest (segment list). Raises OutputError if it is corrupt."""

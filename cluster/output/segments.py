@@ -42,6 +42,12 @@ def term_of(path: str) -> int:
     return int(found[1]) if found else 0
 
 
+def slot_of(name: str) -> int | None:
+    """Return the slot of a finished segment file, or None if the name is that of another file."""
+    found = re.fullmatch(r"(\d{5,})-.+\.parquet", name)
+    return int(found[1]) if found else None
+
+
 def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:
     """Split a table by the UTC day of time_accepted. Days ascend, and the row order is preserved."""
     days = np.floor_divide(int64s(table.column("time_accepted")), DAY_US)

@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from cluster.output.disk import Disk, write_whole
 from cluster.output.errors import FencedError, OutputError
+from cluster.output.identity import ensure_id
 from cluster.output.manifest import (
     LINES_MAX,
     LINES_SLACK,
@@ -59,6 +60,8 @@ class SlotLog:
         if store is None and disk.size(STORE_MARKER) >= 0:
             reason = "a cluster with a store writes this log: use a configuration with its store.url"
             raise OutputError(reason, file=STORE_MARKER)
+        if store is None:  # with a store, a writer must start without object storage, so the publisher does this
+            ensure_id(disk)
         self.disk = disk
         self._manifests = disk if store is None else store
         self._publisher = None if store is None else ManifestPublisher(disk)

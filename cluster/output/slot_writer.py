@@ -449,7 +449,7 @@ class SlotWriter:
             is_finished = not self.open_bytes and not self._closed
             if self._guard is not None:
                 is_finished = self._guard.close(is_sealed=is_finished)
-            if is_finished:  # otherwise the write-ahead file makes another writer adopt the log
+            if is_finished and not self.tidying.going:  # or the write-ahead file makes another writer adopt the log
                 for path in (self._path, self._names_path, *self._obsolete):
                     self._local.remove(path)
             for file in (self._file, self._names_file, self._marks_file, *self._unsynced):

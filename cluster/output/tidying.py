@@ -4,8 +4,9 @@
     split    an old segment whose decoded rows would take too much memory
     expire   the oldest segments, while they are older than `age_s` or the total size exceeds `bytes` or the budget
 
-Replaced files stay for a grace period, for readers with an older manifest. A segment is small only if its file size,
-row count and decoded size all are. Rows are copied one batch at a time. Unreadable segments are skipped and reported.
+Replaced files stay for a grace period, for readers with an older manifest, or until the writer stops. A segment is
+small only if its file size, row count and decoded size all are. Rows are copied one batch at a time. Unreadable
+segments are skipped and reported.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import pyarrow as pa
 
 from cluster.output.decoding import measure, read_batches
 from cluster.output.errors import ObjectStorageError, OutputError
-from cluster.output.manifest import Change, Segment
+from cluster.output.manifest import Change, Segment, read_newest
 from cluster.output.segments import ROW_GROUP, term_of
 from cluster.output.slot_log import SlotLog
 
@@ -95,6 +96,22 @@ class Tidying:
         worked = self._expire(now_s) or self._count() or self._merge(now_s, 2 if everything else MERGE_COUNT)
         self._log.publish()
         return worked
+
+    def finish(self) -> None:
+        """Delete this slot's unlisted files without a grace period, before the writer stops.
+
+        The slot may never get another writer, and plain Parquet readers would count the files' rows twice. Kittiwake's
+        own readers find the rows in the merged segment. Raises OSError or OutputError.
+        """
+        self._log.publish()
+        self._sweep(math.inf)
+        if self._going:
+            # A commit that failed may have reached the manifest's file. Its segment is left to the next writer.
+            listed = read_newest(self._log.disk, self._log.slot).segments
+            for _, path in self._going:
+                if path not in listed:
+                    self._log.disk.remove(path)
+            self._going = deque(one for one in self._going if one[1] in listed)
 
     @property
     def going(self) -> int:

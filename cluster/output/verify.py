@@ -1,7 +1,10 @@
 """A read-only integrity check of the matched output, for `kittiwake output verify`.
 
     problem   rows are lost, duplicated, changed or out of order, or a file is unreadable
-    note      harmless crash debris that the next writer cleans up, such as a torn write or an unlisted file
+    note      a leftover that a running or the next writer cleans up, such as a torn write or a replaced segment
+
+Plain Parquet readers count the rows of a segment that no manifest lists. That is a problem if the slot's last writer
+has stopped cleanly, because the slot may never get another one.
 
 A log that is being written may show temporary notes.
 """
@@ -14,19 +17,19 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cluster.output.disk import Disk, ReadableDisk
+from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OffsetsGoneError, OutputError
-from cluster.output.manifest import Segment, slot_folder, slots_in
+from cluster.output.manifest import STORE_MARKER, Segment, read_newest, slot_folder, slots_in
 from cluster.output.number_set import NumberSet
 from cluster.output.reader import Log
 from cluster.output.rows import int64s
-from cluster.output.segments import ROW_GROUP, by_day
-from cluster.output.write_ahead import read_wal
+from cluster.output.segments import ROW_GROUP, by_day, slot_of
+from cluster.output.write_ahead import file_named, read_wal
 
 
 class Finding(NamedTuple):
     problem: bool
-    """True if data is lost or corrupt, False for harmless leftovers of a crash."""
+    """True if data is lost, duplicated or corrupt, False for leftovers that a writer cleans up."""
     slot: int
     file: str
     """The affected file, or empty if the finding concerns an exit point's whole log."""
@@ -91,7 +94,8 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             segments += 1
         findings += offsets.findings(log, slot)
     findings += publications.findings()
-    findings += _check_left(disk, local or disk, log, listed)
+    findings += _check_unlisted(disk, local or disk, log, listed)
+    findings += _check_write_ahead(local or disk, log)
     return Verified(rows, segments, findings)
 
 
@@ -206,12 +210,35 @@ def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray
             yield (names.dictionary[name].as_py(), int(instances.dictionary[instance].as_py())), sequences[group]
 
 
-def _check_left(disk: Disk, local: ReadableDisk, log: Log, listed: set[str]) -> Iterator[Finding]:
-    for folder in disk.names(""):
-        if folder.startswith("date="):
-            for name in disk.names(folder):
-                if f"{folder}/{name}" not in listed:
-                    yield Finding(False, -1, f"{folder}/{name}", "is not listed in any manifest")
+def _check_unlisted(disk: Disk, local: ReadableDisk, log: Log, listed: set[str]) -> Iterator[Finding]:
+    paths = [
+        f"{folder}/{name}" for folder in disk.names("") if folder.startswith("date=") for name in disk.names(folder)
+    ]
+    # A writer may have committed or deleted files, and stopped, since the check began.
+    stopped = {slot: read_newest(disk, slot).segments for slot in log.slots() if _has_stopped(disk, local, slot)}
+    unlisted = "is not listed in any manifest"
+    counted = f"{unlisted}, but plain Parquet readers count its rows"
+    for path in paths:
+        if path in listed:
+            continue
+        slot = slot_of(path.partition("/")[2])
+        if slot is None:
+            yield Finding(False, -1, path, unlisted)
+        elif slot not in stopped:
+            yield Finding(False, slot, path, f"{counted} until the slot's writer deletes it")
+        elif path not in stopped[slot] and disk.size(path) >= 0:
+            yield Finding(True, slot, path, f"{counted}; `kittiwake output compact` deletes it")
+
+
+def _has_stopped(disk: Disk, local: ReadableDisk, slot: int) -> bool:
+    """Return whether the slot's last writer is known to have stopped cleanly, which leaves only its watermarks."""
+    if isinstance(local, LocalDisk) and disk.size(STORE_MARKER) >= 0:
+        return False  # the writer's files are in the store
+    kinds = {parts[0] for name in local.names(slot_folder(slot)) if (parts := file_named(name))}
+    return "marks" in kinds and "wal" not in kinds
+
+
+def _check_write_ahead(local: ReadableDisk, log: Log) -> Iterator[Finding]:
     for slot, there in log.slots().items():
         for file in read_wal(local, slot, there.next):
             waiting = sum(one.matched.rows for one in file.rows if one.offset >= there.next)

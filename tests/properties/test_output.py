@@ -106,6 +106,7 @@ class Story:
                     self.stored = len(self.written)
             else:
                 writer.tidying.step(START_US / 1e6, everything=True)
+        writer.tidying.finish()
         writer.close()
 
 
@@ -136,6 +137,7 @@ def after(disk: Disk, story: Story, stored: int | None = None) -> list[tuple[str
     """Return all rows after another writer has taken over and sealed."""
     writer = SlotWriter(disk, disk, 1, Claim("run", story.incarnation + 1), SETTINGS)
     writer.seal_all()
+    writer.tidying.finish()
     writer.close()
     return rows_of(disk, stored)
 

@@ -412,6 +412,7 @@ def test_a_slot_that_is_played_again_while_it_is_sealed_is_its_players(tmp_path:
     assert slow.taken is not None
     rows = slow.taken.next
     slow.taken.seal_all()
+    slow.taken.tidying.finish()
     slow.taken.close()
     assert {slot: there.next for slot, there in log_on(disk).slots().items()} == {1: rows, 2: other}
     assert verify(disk).problems == []

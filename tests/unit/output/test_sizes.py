@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 import threading
+import time
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,6 @@ import pytest
 
 from actors.storage.output_writer import OutputWriter, give_memory_back
 from cluster.config import Config, OutputSettings
-from cluster.messages import SealOutput
 from cluster.output import decoding
 from cluster.output.adopting import compact
 from cluster.output.disk import LocalDisk
@@ -307,7 +307,7 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
 def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("actors.storage.output_writer.STEP_S", 0.001)
+    monkeypatch.setattr("actors.storage.output_writer.REST_S", 0.001)
     monkeypatch.setattr("actors.storage.output_writer.TIDY_S", 0.0)
     place = tmp_path / "output"
     segments = written(LocalDisk(place), 20, 2).segments()
@@ -320,7 +320,7 @@ def test_an_exit_point_lives_with_a_segment_that_it_cannot_merge_and_so_does_its
         with caplog.at_level(logging.WARNING, "kittiwake"):
             writer = OutputWriter(config, 1, Claim("run", incarnation), emit=told, failed=told.errors.append)
             while not caplog.records and not told.errors:
-                writer.perform(SealOutput())
+                time.sleep(0.001)
             writer.close()
         assert told.errors == []
         assert f"{segments[18].path} is left as it is, and not merged: its checksum is" in caplog.text

@@ -29,6 +29,7 @@ from cluster.client import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, RefusedError
 from cluster.output.disk import LocalDisk
+from cluster.output.identity import log_ids, shared_ends
 from cluster.output.verify import verify
 from cluster.timestamps import iso_text
 from tests.edge_broker import write_users
@@ -351,6 +352,9 @@ async def test_the_time_between_a_backup_and_the_restart_is_a_gap(tmp_path):
             await asyncio.to_thread(make_backup, broker.config, file, tmp_path / "b.zip")
             await client.publish({"n": 2}, ack="stored")
         restore_backup(tmp_path / "b.zip", tmp_path / "b")
+        (original,), restored = log_ids(LocalDisk(tmp_path / "a/out")), LocalDisk(tmp_path / "b/output")
+        assert original not in log_ids(restored) != []
+        assert shared_ends(restored, original) == {0: 1}
         before_start = iso_text(time.time_ns() // 1000)
         async with single_process_broker(load_config(tmp_path / "b/broker.yaml")) as broker:
             with pytest.raises(RefusedError, match=r"complete only since .* restore"):

@@ -20,6 +20,7 @@ from cluster.messages import ReadOutput
 from cluster.output import slot_writer, tidying
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import ObjectStorageError, OutputError
+from cluster.output.identity import log_ids
 from cluster.output.manifest import Claim, read_newest
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.verify import verify
@@ -293,6 +294,22 @@ def test_any_machine_seals_and_compacts_a_slot_once_its_heartbeats_stop(machine,
     assert other.compact(1 << 20, 1 << 20, 0)[1] == ("0 rows sealed, 2 segments are 1", False)
     assert rows_of(bucket) == story.written
     assert [name[:5] for name in other.write_ahead.names("_kittiwake/slot-00001")] == ["manif", "marks"]
+
+
+def test_replaced_segments_are_deleted_after_a_stop_without_object_storage(machine, bucket):
+    story, log = Story(random.Random(11)), take_over(machine(), 1)
+    for _ in range(2):
+        append(log.writer, story, 1)
+        seal(log.writer)
+    log.writer.tidying.step(START_US / 1e6, everything=True)
+    assert log.writer.tidying.going
+    bucket.is_down = True
+    with pytest.raises(ObjectStorageError):
+        log.writer.tidying.finish()
+    log.close()
+    bucket.is_down = False
+    machine().seal_ended()
+    assert (rows_of(bucket), verify(bucket).findings, len(log_ids(bucket))) == (story.written, [], 1)
 
 
 def test_a_slot_is_not_adopted_because_the_store_delayed_its_heartbeats(machine, store_url, monkeypatch):

@@ -14,12 +14,13 @@ from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.output.adopting import seal_ended
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
+from cluster.output.identity import log_ids
 from cluster.output.manifest import Claim
 from cluster.output.reader import log_on
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.verify import verify
 from cluster.output.write_ahead import read_marks
-from tests.outside import RELEASED, RELEASES, needs_folder
+from tests.outside import DATA_DIRECTORIES, RELEASED, needs_releases
 from tests.properties.test_output import Story, rows_of
 from tests.unit.output.store.test_crashes import append, seal
 
@@ -50,9 +51,8 @@ def table_of(disk):
     return [log.read(one).to_pylist() for one in log.segments()]
 
 
-@needs_folder(RELEASED, "the data and scripts of earlier releases")
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("state", ["killed", "stopped"])
+@needs_releases
+@pytest.mark.parametrize(("release", "state"), DATA_DIRECTORIES)
 def test_released_output_is_imported_whole(config, bucket, tmp_path, release, state):
     with tarfile.open(RELEASED / release / "data" / f"{state}.tar.gz") as archive:
         archive.extractall(tmp_path)
@@ -94,6 +94,7 @@ def test_an_interrupted_import_can_be_repeated(config, bucket):
     import_output(config)
     seal_output(config, 0)
     assert rows_of(bucket) == written
+    assert log_ids(bucket) == log_ids(local) != []
     with pytest.raises(OutputError, match="already written through this store"):
         import_output(config)
 
