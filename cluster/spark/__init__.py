@@ -15,7 +15,6 @@ Requires the `analytics` extra.
     columns       the data source's schema
     offsets       the position of a streaming query
     partitions    divides segments among Spark tasks, and reads them
-    pruning       pushes Spark's filters down to segments and rows
     frames        shortcuts that create DataFrames
     attributes    selects an attribute as a column, regardless of its type
     jobs/         the jobs of `kittiwake analyse`

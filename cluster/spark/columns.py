@@ -16,8 +16,8 @@ from pyspark.sql.types import ArrayType, DataType, MapType, StructType
 
 from cluster.errors import SparkError
 from cluster.output.schema import SCHEMA
-from cluster.spark.pruning import DATE
 
+DATE = "date"
 COLUMNS = SCHEMA.append(pa.field(DATE, pa.date32(), nullable=False))
 """The log's columns plus the partition column `date`, as `spark.read.parquet` would return them."""
 

@@ -2,17 +2,24 @@
 
 Each exit point has its own log, identified by its slot number. A slot that is missing from a position is at offset 0,
 so a slot added by a scale-out is read from its first row.
+
+Spark saves a position as JSON, together with the log's ID: `{"0": 1200, "1": 800, "log": "5f1c9a0b7d3e2468"}`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from cluster.errors import SparkError
-from cluster.output.reader import SlotRange
+from cluster.output.identity import shared_ends
+from cluster.output.reader import Log, SlotRange
 
 Offsets = dict[int, int]
 """The next offset to read in each exit point's log, by exit point number (slot)."""
+Position = dict[str, Any]
+"""Offsets and the log's ID, in the form that Spark saves in a checkpoint."""
+LOG = "log"
 
 
 def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
@@ -55,9 +62,26 @@ def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
     return {slot: start.get(slot, 0) + share for slot, share in shares.items()}
 
 
-def to_json(offsets: Offsets) -> dict[str, int]:
-    return {str(slot): offset for slot, offset in sorted(offsets.items())}
+def check_log(log: Log, log_id: str | None, offsets: Offsets) -> None:
+    """Raise SparkError if the offsets were reached in another log. Offsets that were saved without an ID pass."""
+    if log_id is None or log_id in log.ids:
+        return
+    remedy = "start again with a new checkpoint, or with a new --to folder for `kittiwake analyse`"
+    ends = shared_ends(log.disk, log_id)
+    if ends is None:
+        raise SparkError(f"the checkpoint belongs to another log (ID {log_id}) than the one in {log.disk}; {remedy}")
+    for slot, offset in offsets.items():
+        if offset > ends.get(slot, 0):
+            raise SparkError(
+                f"slot {slot}: the query has read up to offset {offset}, and the log was restored from a backup that "
+                f"ends at {ends.get(slot, 0)}; {remedy}"
+            )
 
 
-def from_json(offsets: Mapping[str, int]) -> Offsets:
-    return {int(slot): offset for slot, offset in offsets.items()}
+def to_json(offsets: Offsets, log: Log) -> Position:
+    position: Position = {str(slot): offset for slot, offset in sorted(offsets.items())}
+    return position | {LOG: log.ids[0]} if log.ids else position
+
+
+def from_json(position: Position) -> Offsets:
+    return {int(slot): int(offset) for slot, offset in position.items() if slot != LOG}

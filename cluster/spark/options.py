@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 
 from cluster.errors import FilterError, SparkError
 from cluster.language.filter import Filter, parse
-from cluster.spark.offsets import Offsets
+from cluster.spark.offsets import LOG, Offsets
 
-OPTIONS = ("path", "filter", "columns", "startingOffsets", "maxOffsetsPerTrigger", "failOnDataLoss")
+OPTIONS = ("path", "filter", "columns", "since", "until", "startingOffsets", "maxOffsetsPerTrigger", "failOnDataLoss")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,12 @@ class Options:
     """Maximum rows per micro-batch over the logs of all exit points, or None for no limit."""
     fail_on_data_loss: bool = True
     """Whether deleted or corrupt rows fail the query instead of being skipped."""
+    since_us: int | None = None
+    """Only the rows with this or a later `time_accepted` are read."""
+    until_us: int | None = None
+    """Only the rows with an earlier `time_accepted` are read."""
+    starting_log: str | None = None
+    """The ID of the log to which `starting_offsets` refers, if it is given."""
 
 
 def read_options(given: Mapping[str, str]) -> Options:
@@ -37,13 +44,17 @@ def read_options(given: Mapping[str, str]) -> Options:
     path = by_name.get("path", "")
     if not path:
         raise SparkError("give the folder of the matched output: load(path), or option path")
+    starting_offsets, starting_log = _starting(by_name.get("startingoffsets", "earliest"))
     return Options(
         path,
         _filter(by_name.get("filter")),
         _columns(by_name.get("columns")),
-        _starting(by_name.get("startingoffsets", "earliest")),
+        starting_offsets,
         _limit(by_name.get("maxoffsetspertrigger")),
         _flag("failOnDataLoss", by_name.get("failondataloss", "true")),
+        _time_us("since", by_name.get("since")),
+        _time_us("until", by_name.get("until")),
+        starting_log,
     )
 
 
@@ -65,9 +76,9 @@ def _columns(text: str | None) -> tuple[str, ...] | None:
     return names
 
 
-def _starting(text: str) -> str | Offsets:
+def _starting(text: str) -> tuple[str | Offsets, str | None]:
     if text.lower() in ("earliest", "latest"):
-        return text.lower()
+        return text.lower(), None
     wanted = 'option startingOffsets takes earliest, latest or JSON like {"0": 1200}: the next offset by slot'
     try:
         found = json.loads(text)
@@ -75,10 +86,21 @@ def _starting(text: str) -> str | Offsets:
         raise SparkError(f"{wanted}; not {text!r}") from None
     if not isinstance(found, dict):
         raise SparkError(f"{wanted}; not {text!r}")
+    log_id = found.pop(LOG) if isinstance(found.get(LOG), str) else None  # as in a query's reported offsets
     for slot, offset in found.items():
         if not slot.isdecimal() or type(offset) is not int or offset < 0:
             raise SparkError(f"{wanted}; not {slot!r}: {offset!r}")
-    return {int(slot): offset for slot, offset in found.items()}
+    return {int(slot): offset for slot, offset in found.items()}, log_id
+
+
+def _time_us(name: str, text: str | None) -> int | None:
+    if text is None:
+        return None
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        raise SparkError(f"option {name} takes a date or a time such as 2025-06-01T08:00Z, not {text!r}") from None
+    return (time.replace(tzinfo=time.tzinfo or UTC) - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1)
 
 
 def _limit(text: str | None) -> int | None:

@@ -7,13 +7,15 @@ retention fail the query, unless failOnDataLoss is false.
 from __future__ import annotations
 
 import logging
+import operator
 from collections.abc import Iterator, Sequence
 from datetime import date
+from functools import reduce
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pyspark.sql.datasource import Filter, InputPartition
+from pyspark.sql.datasource import InputPartition
 
 from cluster.errors import SparkError
 from cluster.output import evaluate
@@ -21,10 +23,10 @@ from cluster.output.disk import open_disk
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
 from cluster.output.reader import Log
+from cluster.output.schema import SCHEMA
 from cluster.output.subscribed import subscribed_rows
-from cluster.spark import pruning
+from cluster.spark.columns import DATE
 from cluster.spark.options import Options
-from cluster.spark.pruning import DATE
 
 BYTES_MIN, BYTES_MAX = 2 * 2**20, 16 * 2**20
 """Bounds on the compressed size of the segments that one Spark task reads."""
@@ -69,13 +71,15 @@ def plan_partitions(pieces: Sequence[Piece], cores: int) -> list[SegmentPartitio
     return [*found, SegmentPartition(together)] if together else found
 
 
-def read_partition(
-    partition: SegmentPartition, schema: pa.Schema, options: Options, filters: Sequence[Filter] = ()
-) -> Iterator[pa.RecordBatch]:
-    """Yield an input partition's rows as non-empty batches with the given schema.
+def in_period(options: Options, segment: Segment) -> bool:
+    """Return whether a segment may hold rows between the options `since` and `until`."""
+    is_earlier = options.since_us is not None and segment.time_last_us < options.since_us
+    is_later = options.until_us is not None and segment.time_first_us >= options.until_us
+    return not (is_earlier or is_later)
 
-    Args:
-        filters: Pushed-down Spark filters (see `pruning`), applied in addition to the `filter` option.
+
+def read_partition(partition: SegmentPartition, schema: pa.Schema, options: Options) -> Iterator[pa.RecordBatch]:
+    """Yield an input partition's rows as non-empty batches with the given schema.
 
     Raises:
         SparkError: Retention has deleted the rows.
@@ -88,12 +92,10 @@ def read_partition(
         needed += [name for name in ("publisher", *evaluate.COLUMNS) if name not in plain]
     if not needed:
         needed = ["slot"]  # a query for `date` alone still needs the row count
-    pushed = pruning.expression(filters)
     for piece in partition.pieces:
-        wanted = pushed
-        if piece.first is not None and piece.stop is not None:
-            inside = (pc.field("offset") >= piece.first) & (pc.field("offset") < piece.stop)
-            wanted = inside if wanted is None else inside & wanted
+        bounds = _between("offset", piece.first, piece.stop)
+        bounds += _between("time_accepted", options.since_us, options.until_us)
+        wanted = reduce(operator.and_, bounds) if bounds else None
         try:
             for batch in log.batches(piece.segment, needed, wanted, BATCH_ROWS):
                 if options.filter is not None:
@@ -102,6 +104,12 @@ def read_partition(
                     yield fit(batch, schema, piece.segment.date)
         except OffsetsGoneError as error:
             gone(options, error)
+
+
+def _between(column: str, first: int | None, stop: int | None) -> list[pc.Expression]:
+    kind = SCHEMA.field(column).type
+    bounds = (operator.ge, first), (operator.lt, stop)
+    return [holds(pc.field(column), pa.scalar(bound, kind)) for holds, bound in bounds if bound is not None]
 
 
 def fit(batch: pa.RecordBatch, schema: pa.Schema, day: str) -> pa.RecordBatch:

@@ -25,7 +25,6 @@ from cluster.spark.java import Java, find_java, java_home
 from cluster.spark.source import MatchedOutput
 
 LOOPBACK = "127.0.0.1"
-PUSHDOWN = "spark.sql.python.filterPushdown.enabled"
 JAVA_OPTIONS = "spark.driver.extraJavaOptions"
 
 FEW_ROWS = 300_000
@@ -69,13 +68,12 @@ def session(app: str, *, java: str | None = None, **conf: object) -> SparkSessio
 
 
 def register(spark: SparkSession) -> SparkSession:
-    """Register the `kittiwake` data source with an existing session, enable filter pushdown, and return the session.
+    """Register the `kittiwake` data source with an existing session, and return the session.
 
     The session's Python workers must be able to import `cluster`.
     """
     with _unwarned():
         spark.dataSource.register(MatchedOutput)
-    spark.conf.set(PUSHDOWN, "true")
     return spark
 
 
@@ -94,7 +92,6 @@ def _defaults() -> dict[str, str]:
         "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS",
         "spark.sql.streaming.metricsEnabled": "false",
         "spark.executorEnv.PYTHONPATH": _python_path(),
-        PUSHDOWN: "true",
     }
 
 

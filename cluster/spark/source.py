@@ -1,9 +1,9 @@
 """The Spark data source `kittiwake`, which reads the matched output in batch and in Structured Streaming.
 
-    spark.read.format("kittiwake").option("filter", "no2 > 40").load("out/").where("date = '2017-06-01'")
+    spark.read.format("kittiwake").option("filter", "no2 > 40").option("since", "2017-06-01").load("out/")
     spark.readStream.format("kittiwake").option("maxOffsetsPerTrigger", 100_000).load("out/")
 
-A batch query reads the rows committed at planning time, after sealing any write-ahead files of a stopped cluster. A
+A DataFrame holds the rows committed at its first query, after sealing any write-ahead files of a stopped cluster. A
 micro-batch is a range of offsets per slot, whose rows compaction never changes. A restarted query therefore repeats the
 same batch, and an idempotent sink (Spark's file sink, Delta Lake) gets each row exactly once.
 
@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Any
 
 import pyarrow as pa
-from pyspark.sql.datasource import DataSource, DataSourceReader, DataSourceStreamReader, Filter, InputPartition
+from pyspark.sql.datasource import DataSource, DataSourceReader, DataSourceStreamReader, InputPartition
 from pyspark.sql.streaming.datasource import (
     ReadAllAvailable,
     ReadLimit,
@@ -33,10 +33,11 @@ from cluster.errors import SparkError
 from cluster.output.adopting import seal_ended_at
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.reader import Log, open_log
-from cluster.spark import offsets, pruning
+from cluster.spark import offsets
 from cluster.spark.columns import arrow_schema, spark_schema
+from cluster.spark.offsets import LOG, Position
 from cluster.spark.options import Options, read_options
-from cluster.spark.partitions import Piece, SegmentPartition, gone, plan_partitions, read_partition
+from cluster.spark.partitions import Piece, SegmentPartition, gone, in_period, plan_partitions, read_partition
 
 _log = logging.getLogger(__name__)
 
@@ -61,34 +62,32 @@ class MatchedOutput(DataSource):
 
 
 class BatchReader(DataSourceReader):
-    """Reads the rows that are committed when the query is planned."""
+    """Reads the rows that are committed when a DataFrame's first query is planned.
+
+    Spark reuses the reader and its partitions for all queries on the DataFrame, so only options may select rows. With
+    `pushFilters`, one query's filter would remove rows from later queries, even if it served only to skip files.
+    """
 
     def __init__(self, options: Options, schema: StructType) -> None:
         self._options = options
         self._schema = arrow_schema(schema)
-        self._filters: list[Filter] = []
-
-    def pushFilters(self, filters: list[Filter]) -> Iterable[Filter]:
-        """Accept the filters that can be applied exactly, and return the rest for Spark to apply."""
-        self._filters = [one for one in filters if pruning.is_exact(one)]
-        return [one for one in filters if not pruning.is_exact(one)]
 
     def partitions(self) -> Sequence[InputPartition]:
         log = open_sealed(self._options.path)
         for slot in log.slots():
             check_lost(self._options, log, slot, 0, log.slots()[slot].next)
-        pieces = [Piece(one) for one in log.segments() if pruning.may_hold(self._filters, one)]
+        pieces = [Piece(one) for one in log.segments() if in_period(self._options, one)]
         return plan_partitions(pieces, os.cpu_count() or 1)
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
         if isinstance(partition, SegmentPartition):  # Spark passes a placeholder if there are no partitions
-            yield from read_partition(partition, self._schema, self._options, self._filters)
+            yield from read_partition(partition, self._schema, self._options)
 
 
 class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
     """Reads the log of matched publications for Spark Structured Streaming.
 
-    A Spark offset maps each exit point's number to the next offset in its log.
+    A Spark offset maps each exit point's number to the next offset in its log; see `offsets.py`.
     """
 
     def __init__(self, options: Options, schema: StructType) -> None:
@@ -101,8 +100,12 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         """Exclude the open log from pickling, because workers open their own."""
         return {**self.__dict__, "_log": None}
 
-    def initialOffset(self) -> dict[str, int]:
-        return offsets.to_json(offsets.starting(self._options.starting_offsets, self._refreshed().slots()))
+    def initialOffset(self) -> Position:
+        log = self._refreshed()
+        chosen = self._options.starting_offsets
+        if not isinstance(chosen, str):
+            offsets.check_log(log, self._options.starting_log, chosen)
+        return offsets.to_json(offsets.starting(chosen, log.slots()), log)
 
     def getDefaultReadLimit(self) -> ReadLimit:
         rows_max = self._options.max_offsets_per_trigger
@@ -110,11 +113,12 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
 
     def prepareForTriggerAvailableNow(self) -> None:
         """Record the current end of the log, at which a query with the `availableNow` trigger stops."""
-        self._target = self._ends()
+        self._target = _ends(self._refreshed())
 
-    def latestOffset(self, start: dict[str, int], limit: ReadLimit) -> dict[str, int]:
-        begin = offsets.from_json(start)
-        ends = self._ends()
+    def latestOffset(self, start: Position, limit: ReadLimit) -> Position:
+        log = self._refreshed()
+        begin = _offsets_in(log, start)
+        ends = _ends(log)
         if self._target is not None:
             # Rows and slots added after the AvailableNow trigger started are left for the next run.
             ends = {
@@ -123,22 +127,25 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             }
         if not self._options.fail_on_data_loss:
             # Skip rows deleted by retention, so that they do not count towards the read limit.
-            there = self._refreshed().slots()
+            there = log.slots()
             begin = {slot: max(begin.get(slot, 0), one.first) for slot, one in there.items()} | {
                 slot: offset for slot, offset in begin.items() if slot not in there
             }
         rows_max = limit.max_rows if isinstance(limit, ReadMaxRows) else None
-        return offsets.to_json(offsets.advance(begin, ends, rows_max))
+        end = offsets.advance(begin, ends, rows_max)
+        # If only the ID differed, Spark would run an empty micro-batch.
+        return start if end == offsets.from_json(start) else offsets.to_json(end, log)
 
-    def reportLatestOffset(self) -> dict[str, int]:
-        return offsets.to_json(self._ends())
+    def reportLatestOffset(self) -> Position:
+        log = self._refreshed()
+        return offsets.to_json(_ends(log), log)
 
-    def partitions(self, start: dict[str, int], end: dict[str, int]) -> Sequence[InputPartition]:
+    def partitions(self, start: Position, end: Position) -> Sequence[InputPartition]:
         """Return the input partitions for the offsets from `start` up to but excluding `end`."""
         log = self._refreshed()
-        begin = offsets.from_json(start)
+        begin = _offsets_in(log, start)
         pieces: list[Piece] = []
-        for slot, stop in offsets.from_json(end).items():
+        for slot, stop in _offsets_in(log, end).items():
             first = begin.get(slot, 0)
             if first >= stop:
                 continue
@@ -153,18 +160,16 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             check_lost(self._options, log, slot, first, stop)
             for one in log.segments(slot, first, stop):
                 inside = first <= one.first and one.last < stop
-                pieces.append(Piece(one) if inside else Piece(one, first, stop))
+                if in_period(self._options, one):
+                    pieces.append(Piece(one) if inside else Piece(one, first, stop))
         return plan_partitions(pieces, os.cpu_count() or 1)
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
         assert isinstance(partition, SegmentPartition)
         yield from read_partition(partition, self._schema, self._options)
 
-    def commit(self, end: dict[str, int]) -> None:
+    def commit(self, end: Position) -> None:
         """Do nothing, because retention does not wait for readers."""
-
-    def _ends(self) -> offsets.Offsets:
-        return {slot: one.next for slot, one in self._refreshed().slots().items()}
 
     def _refreshed(self) -> Log:
         if self._log is None:
@@ -172,6 +177,17 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         else:
             self._log.refresh()
         return self._log
+
+
+def _ends(log: Log) -> offsets.Offsets:
+    return {slot: one.next for slot, one in log.slots().items()}
+
+
+def _offsets_in(log: Log, position: Position) -> offsets.Offsets:
+    """Return the offsets of a saved position. Raises SparkError if it belongs to another log."""
+    found = offsets.from_json(position)
+    offsets.check_log(log, position.get(LOG), found)
+    return found
 
 
 def open_sealed(path: str) -> Log:

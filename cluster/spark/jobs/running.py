@@ -20,7 +20,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.streaming.query import StreamingQuery
 
 from cluster.errors import SparkError
-from cluster.spark import frames
+from cluster.spark import frames, offsets
 from cluster.spark.jobs import delay, exceedances, interest, series, store, tables, topk
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import TIMES, Times, count_times
@@ -152,7 +152,7 @@ def behind(source: Input, progress: Progress) -> int | None:
     log.refresh()
     there = log.slots()
     try:
-        read = {int(slot): int(next) for slot, next in json.loads(progress.end or "{}").items()}
+        read = offsets.from_json(json.loads(progress.end or "{}"))
     except (ValueError, AttributeError, TypeError):
         return None
     return sum(max(0, one.next - max(one.first, read.get(slot, 0))) for slot, one in there.items())

@@ -25,7 +25,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
-from cluster.output.folders import sync_folder
+from cluster.files import sync_folder
 from cluster.spark.attributes import number, text
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import event_time, moment

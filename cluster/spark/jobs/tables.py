@@ -23,7 +23,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
-from cluster.output.folders import sync_folder
+from cluster.files import sync_folder
 
 CHECKPOINTS = "_checkpoints"
 MONTH = "month"

@@ -12,7 +12,7 @@ import pytest
 from cluster.errors import SparkError
 from cluster.output.reader import SlotRange
 from cluster.spark.java import DROPPED, Java, find_java, java_home, probe
-from cluster.spark.offsets import advance, from_json, starting, to_json
+from cluster.spark.offsets import advance, starting
 from cluster.spark.options import read_options
 
 
@@ -51,6 +51,7 @@ def test_options() -> None:
         ("startingOffsets", '{"x": 1}', "'x': 1"),
         ("maxOffsetsPerTrigger", "0", "from 1, not '0'"),
         ("maxOffsetsPerTrigger", "many", "not 'many'"),
+        ("since", "24h", "option since takes a date or a time such as"),
         ("failOnDataLoss", "no", "true or false, not 'no'"),
         ("startingOfsets", "latest", "unknown option startingofsets; there are path, filter"),
     ],
@@ -66,7 +67,6 @@ def test_where_a_query_starts() -> None:
     assert starting("earliest", there) == {0: 5, 2: 0}
     assert starting("latest", there) == {0: 9, 2: 4}
     assert starting({0: 7}, there) == {0: 7, 2: 0}
-    assert from_json(to_json({2: 4, 0: 9})) == {0: 9, 2: 4}
 
 
 def test_a_micro_batch_takes_what_there_is() -> None:

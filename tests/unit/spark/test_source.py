@@ -2,31 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import random
-from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
+import shutil
+from collections.abc import Iterable
+from datetime import date
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pytest
-from pyspark.sql.datasource import (
-    DataSourceReader,
-    EqualNullSafe,
-    EqualTo,
-    Filter,
-    GreaterThan,
-    GreaterThanOrEqual,
-    In,
-    IsNotNull,
-    IsNull,
-    LessThan,
-    LessThanOrEqual,
-    Not,
-    StringContains,
-    StringEndsWith,
-    StringStartsWith,
-)
+from pyspark.sql.datasource import DataSourceReader
 from pyspark.sql.streaming.datasource import ReadAllAvailable, ReadMaxRows
 from pyspark.sql.types import IntegerType
 
@@ -34,20 +20,18 @@ from cluster.errors import SparkError
 from cluster.language.filter import parse
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
+from cluster.output.identity import log_ids, retire_ids
 from cluster.output.manifest import Change, Claim, Lost
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.output.running_lock import join
 from cluster.output.slot_log import SlotLog
 from cluster.output.slot_writer import SlotWriter
-from cluster.spark import pruning
 from cluster.spark.columns import spark_schema
 from cluster.spark.partitions import SegmentPartition
 from cluster.spark.source import MatchedOutput, StreamReader
 from tests.properties.output_process import matched
 from tests.spark.rows import DAY_US, NOON_US, append, compact, expire, readings
-
-FIRST = datetime(2017, 6, 1, 12, tzinfo=UTC)
 
 
 @pytest.fixture
@@ -69,11 +53,9 @@ def rows_of(reader: Any, partitions: Any) -> list[dict[str, Any]]:
     return [row for batch in batches for row in batch.to_pylist()]
 
 
-def read(path: Path, filters: list[Filter] | None = None, **options: str) -> list[dict[str, Any]]:
+def read(path: Path, **options: str) -> list[dict[str, Any]]:
     made = source(path, **options)
     reader = made.reader(made.schema())
-    if filters is not None:
-        assert list(reader.pushFilters(filters)) == [one for one in filters if not pruning.is_exact(one)]
     return rows_of(reader, reader.partitions())
 
 
@@ -138,98 +120,22 @@ def test_the_filter_is_the_matchers(log: Path, text: str) -> None:
     assert names(read(log, filter=text, columns="slot,offset")) == names(expected)
 
 
-def test_filters_of_spark_leave_out_segments(log: Path) -> None:
-    made = source(log)
-    cases: list[tuple[list[Filter], int]] = [
-        ([EqualTo(("date",), date(2017, 6, 2))], 1),
-        ([Not(EqualTo(("date",), date(2017, 6, 2)))], 3),
-        ([EqualTo(("slot",), 1), LessThan(("offset",), 30)], 1),
-        ([GreaterThan(("epoch",), 1)], 2),
-        ([GreaterThanOrEqual(("time_accepted",), FIRST + timedelta(minutes=1))], 2),
-        ([In(("offset",), (149, 500))], 1),
-        ([EqualTo(("publisher",), "station-1")], 4),
-        ([LessThan(("offset",), 0)], 0),
-    ]
-    for filters, segments in cases:
-        reader = made.reader(made.schema())
-        assert list(reader.pushFilters(filters)) == []
-        partitions: Any = reader.partitions()
-        assert sum(len(partition.pieces) for partition in partitions) == segments, filters
-
-
-COLUMNS: dict[str, Callable[[random.Random], Any]] = {
-    "offset": lambda rng: rng.choice([-1, 0, 29, 30, 99, 100, 149, 2**40]),
-    "slot": lambda rng: rng.randrange(-1, 3),
-    "epoch": lambda rng: rng.randrange(5),
-    "sequence": lambda rng: rng.randrange(230),
-    "publisher": lambda rng: f"station-{rng.randrange(8)}",
-    "time_accepted": lambda rng: FIRST + timedelta(milliseconds=rng.choice([0, 30, 99, 60_020, 86_400_010])),
-    "time_published": lambda rng: FIRST + timedelta(milliseconds=rng.choice([-2, 28, 60_018, 86_400_008])),
-    "date": lambda rng: date(2017, 6, rng.randint(1, 3)),
-}
-
-
-def random_filter(rng: random.Random) -> tuple[Filter, Callable[[dict[str, Any]], bool | None]]:
-    """Return a random Spark filter and a function that evaluates it on a row as SQL does: true, false or null."""
-    column = rng.choice(list(COLUMNS))
-    value = COLUMNS[column](rng)
-    path = (column,)
-    if rng.random() < 0.1:
-        one, wanted = rng.choice([(IsNull(path), True), (IsNotNull(path), False)])
-        return one, lambda row: (row[column] is None) is wanted
-    compared: list[tuple[Filter, Callable[[Any], bool]]] = [
-        (EqualTo(path, value), lambda found: bool(found == value)),
-        (GreaterThan(path, value), lambda found: bool(found > value)),
-        (GreaterThanOrEqual(path, value), lambda found: bool(found >= value)),
-        (LessThan(path, value), lambda found: bool(found < value)),
-        (LessThanOrEqual(path, value), lambda found: bool(found <= value)),
-    ]
-    several = tuple(COLUMNS[column](rng) for _ in range(3))
-    compared.append((In(path, several), lambda found: found in several))
-    if column == "publisher":
-        compared += [
-            (StringStartsWith(path, value[:5]), lambda found: found.startswith(value[:5])),
-            (StringEndsWith(path, value[-2:]), lambda found: found.endswith(value[-2:])),
-            (StringContains(path, value[4:]), lambda found: value[4:] in found),
-        ]
-    chosen, holds = rng.choice(compared)
-    return chosen, lambda row: None if row[column] is None else holds(row[column])
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_filters_of_spark_mean_what_they_do_in_sql(log: Path, seed: int) -> None:
-    rng = random.Random(seed)
-    everything = read(log)
-    for _ in range(60):
-        filters, meanings = [], []
-        for _ in range(rng.randint(1, 3)):
-            one, meaning = random_filter(rng)
-            negated = rng.random() < 0.3
-            filters.append(Not(one) if negated else one)
-            meanings.append((meaning, negated))
-            assert pruning.is_exact(filters[-1])
-        expected = [row for row in everything if all((meaning(row) is (not negated)) for meaning, negated in meanings)]
-        assert names(read(log, filters)) == names(expected), filters
-
-
 @pytest.mark.parametrize(
-    "left",
+    ("period", "segments", "sequences"),
     [
-        EqualTo(("numbers", "no2"), 1.0),
-        EqualTo(("instance",), 5),
-        EqualNullSafe(("offset",), 5),
-        In(("offset",), (1, None)),
-        EqualTo(("offset",), True),
-        EqualTo(("date",), datetime(2017, 6, 1)),
-        EqualTo(("time_accepted",), datetime(2017, 6, 1)),
-        EqualTo(("slot",), 2**31),
-        IsNotNull(("clients",)),
-        StringContains(("date",), "2017"),
-        Not(Not(EqualTo(("offset",), 1))),
+        ({"since": "2017-06-02"}, 1, range(100, 150)),
+        ({"until": "2017-06-01T12:00:00.002"}, 2, [0, 1, 150, 151]),
+        ({"since": "2017-06-01T14:01:00.049+02:00", "until": "2017-06-02T12:00Z"}, 1, [229]),
+        ({"until": "2017-06-01T12:00"}, 0, []),
     ],
 )
-def test_what_is_not_exact_is_left_to_spark(log: Path, left: Filter) -> None:
-    assert len(read(log, [left])) == 230
+def test_a_period_selects_rows_and_skips_segments(
+    log: Path, period: dict[str, str], segments: int, sequences: Iterable[int]
+) -> None:
+    streaming = stream(log, **period)
+    for reader, partitions in (planned(log, **period), (streaming, streaming.partitions({}, {"0": 150, "1": 80}))):
+        assert sum(len(partition.pieces) for partition in partitions) == segments
+        assert [row["sequence"] for row in rows_of(reader, partitions)] == list(sequences)
 
 
 def planned(log: Path, **options: str) -> tuple[DataSourceReader, Any]:
@@ -264,7 +170,7 @@ def test_a_damaged_segment_is_never_served(log: Path) -> None:
     file.write_bytes(data)
     with pytest.raises(OutputError, match=segment.path):
         read(log)
-    assert len(read(log, [EqualTo(("slot",), 0)])) == 150
+    assert len(read(log, since="2017-06-02")) == 50
 
 
 def test_what_a_cluster_that_has_ended_left_unsealed_is_read_as_well(log: Path) -> None:
@@ -276,7 +182,7 @@ def test_what_a_cluster_that_has_ended_left_unsealed_is_read_as_well(log: Path) 
     writer.close()
     streaming = stream(log)
     start = streaming.initialOffset()
-    assert streaming.latestOffset(start, ReadAllAvailable()) == {"0": 150, "1": 83}
+    assert streaming.latestOffset(start, ReadAllAvailable()) == at(log, {"0": 150, "1": 83})
     assert names(read(log)) == [*EVERY, (1, 80), (1, 81), (1, 82)]
 
 
@@ -285,6 +191,11 @@ def stream(path: Path, **options: str) -> StreamReader:
     reader = made.streamReader(made.schema())
     assert isinstance(reader, StreamReader)
     return reader
+
+
+def at(path: Path, offsets: dict[str, int]) -> dict[str, Any]:
+    (log_id,) = log_ids(LocalDisk(path))
+    return {**offsets, "log": log_id}
 
 
 def test_a_stream_reads_each_row_once(log: Path) -> None:
@@ -319,12 +230,12 @@ def test_a_stream_reads_each_row_once(log: Path) -> None:
 
 
 def test_where_a_stream_starts(log: Path) -> None:
-    assert stream(log).initialOffset() == {"0": 0, "1": 0}
-    assert stream(log, startingOffsets="latest").initialOffset() == {"0": 150, "1": 80}
-    assert stream(log, startingOffsets='{"1": 33}').initialOffset() == {"0": 0, "1": 33}
+    assert stream(log).initialOffset() == at(log, {"0": 0, "1": 0})
+    assert stream(log, startingOffsets="latest").initialOffset() == at(log, {"0": 150, "1": 80})
+    assert stream(log, startingOffsets='{"1": 33}').initialOffset() == at(log, {"0": 0, "1": 33})
     assert stream(log).getDefaultReadLimit() == ReadAllAvailable()
     expire(log, 0, 100)
-    assert stream(log).initialOffset() == {"0": 100, "1": 0}
+    assert stream(log).initialOffset() == at(log, {"0": 100, "1": 0})
 
 
 def test_available_now_stops_at_what_was_there(log: Path) -> None:
@@ -335,8 +246,8 @@ def test_available_now_stops_at_what_was_there(log: Path) -> None:
     start: dict[str, int] = {"0": 0}
     while (end := reader.latestOffset(start, ReadMaxRows(200))) != start:
         start = end
-    assert start == {"0": 150, "1": 80, "4": 0}
-    assert reader.latestOffset({"0": 160, "1": 80}, ReadAllAvailable()) == {"0": 160, "1": 80, "4": 0}
+    assert start == at(log, {"0": 150, "1": 80, "4": 0})
+    assert reader.latestOffset({"0": 160, "1": 80}, ReadAllAvailable()) == at(log, {"0": 160, "1": 80, "4": 0})
 
 
 def test_a_stream_whose_rows_are_gone(log: Path) -> None:
@@ -347,7 +258,7 @@ def test_a_stream_whose_rows_are_gone(log: Path) -> None:
     with pytest.raises(SparkError, match=r"slot 0: offset 60 is gone.* before 100"):
         reader.partitions(start, end)
     lenient = stream(log, failOnDataLoss="false")
-    assert lenient.latestOffset(start, ReadMaxRows(65)) == {"0": 125, "1": 40}
+    assert lenient.latestOffset(start, ReadMaxRows(65)) == at(log, {"0": 125, "1": 40})
     rows = rows_of(lenient, lenient.partitions(start, lenient.latestOffset(start, ReadAllAvailable())))
     assert names(rows) == [name for name in EVERY if name[0] == 1 or name[1] >= 100]
 
@@ -375,6 +286,56 @@ def test_a_checkpoint_of_another_log(log: Path) -> None:
         stream(log).partitions({"1": 70}, {"1": 90})
     with pytest.raises(SparkError, match=r"slot 9: .* ends at 0"):
         stream(log).partitions({}, {"9": 1})
+
+
+def test_a_position_is_refused_by_a_longer_log(tmp_path: Path) -> None:
+    append(tmp_path, 0, readings(0, 10))
+    running = stream(tmp_path)
+    position = running.reportLatestOffset()
+    assert stream(tmp_path, startingOffsets=json.dumps(position)).initialOffset() == position
+    shutil.rmtree(tmp_path)
+    append(tmp_path, 0, readings(0, 50))
+    with pytest.raises(OutputError, match="replaced by another log"):
+        running.latestOffset(position, ReadAllAvailable())
+    for resume in (
+        lambda: stream(tmp_path).latestOffset(position, ReadAllAvailable()),
+        lambda: stream(tmp_path, failOnDataLoss="false").partitions({"0": 0}, position),
+        lambda: stream(tmp_path).partitions(position, {"0": 50}),
+        lambda: stream(tmp_path, startingOffsets=json.dumps(position)).initialOffset(),
+    ):
+        with pytest.raises(SparkError, match="the checkpoint belongs to another log"):
+            resume()
+
+
+def test_a_log_and_a_position_without_an_id_get_one_with_the_next_rows(log: Path) -> None:
+    (file,) = log.glob("_kittiwake/id-*")
+    file.unlink()
+    reader = stream(log)
+    position = reader.latestOffset(reader.initialOffset(), ReadAllAvailable())
+    assert position == {"0": 150, "1": 80}
+    compact(log, 0)
+    assert reader.latestOffset(position, ReadAllAvailable()) == position
+    append(log, 1, readings(500, 1))
+    assert reader.latestOffset(position, ReadAllAvailable()) == at(log, {"0": 150, "1": 81})
+
+
+def test_an_id_stays_valid_if_another_exit_point_created_one_at_the_same_time(log: Path) -> None:
+    reader = stream(log)
+    position = reader.initialOffset()
+    (log / "_kittiwake/id-0000000000000000").touch()
+    assert (
+        names(rows_of(reader, reader.partitions(position, reader.latestOffset(position, ReadAllAvailable())))) == EVERY
+    )
+
+
+def test_a_restored_log_accepts_only_the_positions_within_its_backup(log: Path) -> None:
+    within, beyond = at(log, {"0": 150, "1": 80}), at(log, {"0": 150, "1": 81})
+    for _ in range(2):
+        retire_ids(LocalDisk(log))
+        append(log, 1, readings(500, 10))
+        assert stream(log).latestOffset(within, ReadMaxRows(5)) == at(log, {"0": 150, "1": 85})
+        with pytest.raises(SparkError, match=r"slot 1: .* offset 81, .* restored from a backup that ends at 80"):
+            stream(log).latestOffset(beyond, ReadAllAvailable())
 
 
 def test_no_log(tmp_path: Path) -> None:
