@@ -128,6 +128,12 @@ class PostgresServer:
         """Stop the server without a checkpoint. `start` recovers its data."""
         self._running.close()
 
+    def follow(self, primary: PostgresServer) -> None:
+        """Delete this server's data, and start it at the same address as a standby of `primary`."""
+        self.__exit__()
+        self._primary = primary
+        self.__enter__()
+
     def promote(self) -> None:
         """Make this standby a primary."""
         command = [find_program("pg_ctl"), "promote", f"--pgdata={self.directory}"]

@@ -2,13 +2,14 @@
 
     sudo .venv/bin/python -m bench.machines --json
     sudo .venv/bin/python -m bench.machines --plan wipe:coordinator,cut:node2,wipe:head --logs /tmp/logs
+    sudo .venv/bin/python -m bench.machines --plan failover,flap:node1,wipe-two:coordinator
 
 Ray's head and three nodes run in namespaces of their own and share no directory. PostgreSQL, Redis, HAProxy and
 SeaweedFS run beside them. The SDK and MQTT clients can reach only HAProxy. See faults.py for the faults. A fault lasts
 until every subscriber receives from every publisher again, and the next begins when the cluster has repaired itself.
 
     pause_s       the longest gap between one publisher's readings at one subscriber, until the fault is repaired;
-                  for the fault `store`, the gap after PostgreSQL has restarted, without the outage itself
+                  for `store`, `wipe-with-store` and `wipe-with-head`, the gap after the outage, without the outage
     return_s      the same after the repair, while the machine rejoins and gets its share of the processes
     lost          acknowledged readings that a subscriber never received
     duplicated    repeated deliveries without the `redelivered` flag or MQTT's DUP flag
@@ -52,7 +53,11 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         "bench.machines", description=inspect.cleandoc(__doc__), formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("--faults", type=int, default=33, help="how many faults of the standard schedule to inject")
-    parser.add_argument("--plan", help="faults as KIND:HOST,...; HOST is head, node1, node2, node3 or coordinator")
+    parser.add_argument(
+        "--plan",
+        help="faults as KIND:HOST,...; HOST is head (the default), node1, node2, node3 or coordinator\n"
+        f"KIND is one of {', '.join(faults.KINDS)}",
+    )
     parser.add_argument("--hold", type=float, default=15.0, help="the shortest duration of a fault, in seconds")
     parser.add_argument("--timeout", type=float, default=120.0, help="how long to wait for each step, in seconds")
     parser.add_argument("--logs", type=Path, help="a new folder in which to keep the hosts' logs and disks")
@@ -105,7 +110,7 @@ class Trial:
         hosts = (self._site.head, *self._site.nodes)
         for step in self._options.plan.split(","):
             name, _, wanted = step.partition(":")
-            yield name, next(host for host in hosts if wanted in (host.name, self._role_of(host)))
+            yield name, next(host for host in hosts if (wanted or "head") in (host.name, self._role_of(host)))
 
     def _role_of(self, host: Host) -> str:
         if host is self._site.head:
@@ -195,6 +200,7 @@ def main() -> int:
     with contextlib.ExitStack() as stack:
         work = options.logs or Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         work.mkdir(exist_ok=options.logs is None)
-        results = Trial(stack.enter_context(install(work.resolve())), clients, options).run() | described
+        site = stack.enter_context(install(work.resolve(), has_standby="failover" in (options.plan or "")))
+        results = Trial(site, clients, options).run() | described
     print(json.dumps(results, indent=None if options.json else 2))
     return int(has_failed(results))

@@ -5,11 +5,16 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from bench.machines.hosts import Host
 from bench.machines.site import Site
+
+FLAPS_S = (0.5, 1.5, 2.5, 1.0, 3.5, 2.0, 6.0)
+"""The outages of a flapping link. They end before, at and after the fence and the replacement of the machine."""
+BETWEEN_FLAPS_S = 1.0
 
 
 @contextlib.contextmanager
@@ -18,6 +23,16 @@ def cut(site: Site, host: Host) -> Iterator[None]:
     host.cut_off()
     yield
     host.reconnect()
+
+
+@contextlib.contextmanager
+def flap(site: Site, host: Host) -> Iterator[None]:
+    """The machine is cut off and reconnected several times, and keeps running."""
+    for outage_s in FLAPS_S:
+        with cut(site, host):
+            time.sleep(outage_s)
+        time.sleep(BETWEEN_FLAPS_S)
+    yield
 
 
 @contextlib.contextmanager
@@ -54,6 +69,45 @@ def store(site: Site, host: Host) -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def failover(site: Site, host: Host) -> Iterator[None]:
+    """PostgreSQL's primary is lost with its data, and its synchronous standby is promoted.
+
+    Commits wait until a new standby has been copied from the new primary, as in Patroni's strict synchronous mode.
+    """
+    assert site.standby is not None
+    site.postgres.crash()
+    site.postgres, site.standby = site.standby, site.postgres
+    site.postgres.promote()
+    site.standby.follow(site.postgres)
+    yield
+
+
+@contextlib.contextmanager
+def wipe_two(site: Site, host: Host) -> Iterator[None]:
+    """The node and another node are wiped at once."""
+    other = next(node for node in site.nodes if node is not host)
+    other.cut_off()  # wiping the first takes a moment
+    with wipe(site, host), wipe(site, other):
+        yield
+
+
+@contextlib.contextmanager
+def wipe_with_head(site: Site, host: Host) -> Iterator[None]:
+    """The node and Ray's head are wiped at once."""
+    site.head.cut_off()
+    with wipe(site, host), wipe(site, site.head):
+        yield
+
+
+@contextlib.contextmanager
+def wipe_with_store(site: Site, host: Host) -> Iterator[None]:
+    """The node is wiped, and PostgreSQL crashes at the same time."""
+    host.cut_off()
+    with store(site, host), wipe(site, host):
+        yield
+
+
+@contextlib.contextmanager
 def objects(site: Site, host: Host) -> Iterator[None]:
     """The object storage stops answering."""
     os.kill(site.s3.pid, signal.SIGSTOP)
@@ -76,11 +130,16 @@ KINDS = {
     "drain": Kind(drain),
     "store": Kind(store, stops_service=True),
     "objects": Kind(objects),
+    "failover": Kind(failover),
+    "flap": Kind(flap),
+    "wipe-two": Kind(wipe_two),
+    "wipe-with-head": Kind(wipe_with_head, stops_service=True),
+    "wipe-with-store": Kind(wipe_with_store, stops_service=True),
 }
 
 
 def schedule(site: Site) -> Iterator[tuple[str, Host]]:
-    """Yield faults without end: in each round, every machine is wiped and cut off, and each other fault occurs once."""
+    """Yield faults without end: each round wipes and cuts off every machine, and has one drain and each outage."""
     while True:
         for drained in site.nodes:
             for name in ("wipe", "cut"):

@@ -43,6 +43,8 @@ class Site:
     image: Path
     """The files that every host has when it boots: the configuration, the certificates and Ray's token."""
     postgres: PostgresServer
+    standby: PostgresServer | None
+    """The synchronous standby of `postgres`."""
     s3: S3Server
     redis: str
     password: str = ""
@@ -69,17 +71,18 @@ class Site:
 
 
 @contextlib.contextmanager
-def install(work: Path) -> Iterator[Site]:
+def install(work: Path, *, has_standby: bool = False) -> Iterator[Site]:
     """Start the servers and the hosts. The cluster itself is not started yet."""
-    with (
-        PostgresServer(BRIDGE_ADDRESS) as postgres,
-        redis_server(BRIDGE_ADDRESS) as redis,
-        s3_server(BRIDGE_ADDRESS) as s3,
-    ):
+    settings: dict[str, Any] = {"synchronous_standby_names": "*"} if has_standby else {}
+    with contextlib.ExitStack() as stack:
+        enter = stack.enter_context
+        postgres = enter(PostgresServer(BRIDGE_ADDRESS, **settings))
+        standby = enter(PostgresServer(BRIDGE_ADDRESS, primary=postgres, **settings)) if has_standby else None
+        redis, s3 = enter(redis_server(BRIDGE_ADDRESS)), enter(s3_server(BRIDGE_ADDRESS))
         environment = _environment() | s3.environment
         head = Host("head", 10, work, environment)
         nodes = [Host(f"node{number}", 10 + number, work, environment) for number in (1, 2, 3)]
-        site = Site(head, nodes, work / "image", postgres, s3, redis)
+        site = Site(head, nodes, work / "image", postgres, standby, s3, redis)
         _make_image(site)
         for host in (head, *nodes):
             site.boot(host)
@@ -122,7 +125,10 @@ def _make_image(site: Site) -> None:
         for arguments in ([PUBLIC_ADDRESS], ["--lanes"]):
             main(["tls", "new", *arguments, "--directory", str(site.image)], standalone_mode=False)
     config = yaml.safe_load((CONFIGS / "machines.yaml").read_text())
-    config["store"] = {"url": site.postgres.new_database()}
+    url = site.postgres.new_database()
+    if site.standby is not None:
+        url = url.replace("@", "@{}:{},".format(*site.standby.address))
+    config["store"] = {"url": url}
     config["client_port"] |= {"advertise": f"{PUBLIC_ADDRESS}:{SDK_PORT}", "proxies": [BRIDGE_ADDRESS]}
     config["output"] |= {"path": f"s3://{site.s3.bucket}/matched", "endpoint": site.s3.endpoint}
     (site.image / "machines.yaml").write_text(yaml.safe_dump(config))

@@ -12,19 +12,25 @@ from tests.manual import ROOT
 from tests.outside import needs_programs
 from tests.selection import slow
 
+SINGLE = ("cut:coordinator", "cut:head", "drain:node1", "objects", "store", "failover", "flap:node1")
+DOUBLE = ("wipe-with-store:node3", "wipe-with-head:node2", "wipe-two:coordinator")
+
 
 @pytest.mark.live
-@pytest.mark.parametrize(("arguments", "count"), [("--plan=lose:coordinator", 1), slow("--faults=11", 11)])
-def test_nothing_is_lost_with_a_machine(arguments, count):
+@pytest.mark.parametrize("plan", [("lose:coordinator",), slow(SINGLE + DOUBLE)], ids=["one fault", "each fault"])
+def test_nothing_is_lost_with_a_machine(plan):
     needs_programs("initdb", "redis-server", "haproxy", "weed", "tcpdump", "ip")
     if subprocess.run(["unshare", "--net", "--pid", "--fork", "true"], capture_output=True).returncode or os.geteuid():
         pytest.skip("run the tests as root, which may create namespaces")
     # The priority keeps the other test process from starving four machines' worth of processes.
-    command = ["nice", "-n", "-10", sys.executable, "-m", "bench.machines", "--json", "--hold=0", arguments]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600 + 120 * count)
-    assert done.returncode == 0, done.stdout + done.stderr
+    command = ["nice", "-n", "-10", sys.executable, "-m", "bench.machines", "--json", "--hold=0"]
+    # The repair of a double fault restarts most processes, which takes minutes on a busy host.
+    command += ["--timeout=300", f"--plan={','.join(plan)}"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600 + 120 * len(plan))
+    print(done.stdout, done.stderr)
+    assert done.returncode == 0
     results = json.loads(done.stdout)
-    assert len(results["faults"]) == count
+    assert len(results["faults"]) == len(plan)
     assert results["acknowledged"] > 0
     assert (results["lost"], results["duplicated"], results["out_of_order"]) == (0, 0, 0)
     assert results["missing"] == {"offline_session": 0, "retained": 0, "output": 0}
