@@ -36,6 +36,13 @@ def start(
     return writer.trigger(**trigger).start(str(sink))  # type: ignore[arg-type]
 
 
+def forget_last_batch(checkpoint: Path) -> None:
+    """Simulate a crash after a batch was applied but before Spark committed it to the checkpoint."""
+    last = max((checkpoint / "commits").glob("[0-9]*"), key=lambda each: int(each.name))
+    last.unlink()
+    last.with_name(f".{last.name}.crc").unlink(missing_ok=True)
+
+
 CAME_TOO_LATE = "failed to connect back"
 """Spark's error text when a query's Python worker does not connect within 10 s."""
 

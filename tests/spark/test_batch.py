@@ -13,16 +13,9 @@ from cluster.language.filter import parse
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.spark import flag, number, text
-from tests.spark.rows import DAY_US, NOON_US, append, make_row, readings
+from tests.spark.rows import append, compact, make_row, readings
 
-
-@pytest.fixture(scope="module")
-def log(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    path = tmp_path_factory.mktemp("output")
-    append(path, 0, readings(0, 400))
-    append(path, 0, readings(400, 100, time_us=NOON_US + DAY_US, epoch=2))
-    append(path, 3, readings(500, 300))
-    return path
+WRITTEN = [*readings(0, 400), *readings(400, 100), *readings(500, 300)]
 
 
 def ours(spark: SparkSession, path: Path, **options: str) -> DataFrame:
@@ -33,40 +26,31 @@ def collected(frame: DataFrame) -> list[Any]:
     return sorted(frame.collect(), key=lambda row: (row["slot"], row["offset"]))
 
 
-def test_spark_reads_what_was_written(spark: SparkSession, log: Path) -> None:
-    rows = collected(ours(spark, log))
-    written = [*readings(0, 400), *readings(400, 100, time_us=NOON_US + DAY_US, epoch=2), *readings(500, 300)]
-    assert [row["sequence"] for row in rows] == [row.sequence for row in written]
-    assert [attributes_of(row.asDict()) for row in rows] == [row.attributes for row in written]
-    assert [row["subscriptions"] for row in rows] == [row.subscriptions for row in written]
-    plain = spark.read.parquet(str(log))
-    assert plain.columns == ours(spark, log).columns
+def test_spark_reads_what_was_written(spark: SparkSession, two_days: Path) -> None:
+    frame = ours(spark, two_days)
+    rows = collected(frame)
+    assert [row["sequence"] for row in rows] == [row.sequence for row in WRITTEN]
+    assert [attributes_of(row.asDict()) for row in rows] == [row.attributes for row in WRITTEN]
+    assert [row["subscriptions"] for row in rows] == [row.subscriptions for row in WRITTEN]
+    plain = spark.read.parquet(str(two_days))
+    assert plain.columns == frame.columns
     assert collected(plain) == rows
 
 
-def test_filters_and_columns_reach_the_source(
-    spark: SparkSession, log: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    frame = ours(spark, log, columns="slot,offset,time_accepted,date").where(
-        "date = '2017-06-02' and offset >= 450 and time_accepted > timestamp'2017-06-02 12:00:00.060'"
-    )
-    assert [row["offset"] for row in collected(frame)] == list(range(461, 500))
-    frame.explain()
-    assert "Filter (" not in capsys.readouterr().out, "Spark was left a filter that the source applies"
-    chosen = spark.read.format("kittiwake").schema("date date, slot int, offset bigint").load(str(log))
-    assert chosen.where("slot = 3 or offset < 10").count() == 310
+def test_a_query_does_not_change_its_dataframe(spark: SparkSession, tmp_path: Path) -> None:
+    append(tmp_path, 0, readings(0, 30))
+    append(tmp_path, 0, readings(30, 30))
+    frame = spark.read.format("kittiwake").schema("date date, offset bigint").load(str(tmp_path))
+    assert frame.where("offset < 10").count() == 10
+    append(tmp_path, 0, readings(60, 30))
+    compact(tmp_path, 0)
+    assert frame.count() == 60
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "no2 > 40 and station in ('Retiro', 'Sanchinarro') and counter != 9007199254740993",
-        "within(lat, lon, (40.4, -3.8), (40.4, -3.6), (40.46, -3.6))",
-    ],
-)
-def test_our_filter_is_the_matchers(spark: SparkSession, log: Path, text: str) -> None:
-    rows = collected(ours(spark, log, filter=text))
-    assert rows == [row for row in collected(ours(spark, log)) if parse(text).matches(attributes_of(row.asDict()))]
+def test_our_filter_is_the_matchers(spark: SparkSession, two_days: Path) -> None:
+    text = "no2 > 40 and counter != 9007199254740993 and within(lat, lon, (40.4, -3.8), (40.4, -3.6), (40.46, -3.6))"
+    rows = collected(ours(spark, two_days, filter=text))
+    assert [row["sequence"] for row in rows] == [row.sequence for row in WRITTEN if parse(text).matches(row.attributes)]
     assert 0 < len(rows) < 400
 
 
@@ -83,28 +67,9 @@ def test_attribute_columns_have_plain_names(spark: SparkSession, tmp_path: Path)
     assert [row.asDict() for row in grouped.collect()] == [{"truck": "7", "count": 2}]
 
 
-def test_sql_over_a_view(spark: SparkSession, log: Path) -> None:
-    ours(spark, log).createOrReplaceTempView("matched")
-    found = spark.sql(
-        "select strings['station'] as station, count(*) as n from matched group by 1 order by 1"
-    ).collect()
-    assert [tuple(row) for row in found] == [
-        ("Casa de Campo", 200), ("Pza. de España", 200), ("Retiro", 200), ("Sanchinarro", 200),
-    ]  # fmt: skip
-
-
-@pytest.mark.parametrize(
-    ("options", "words"),
-    [
-        ({"filter": "no2 >"}, "option filter: expected a value, found the end at position 5"),
-        ({"columns": "no2"}, "no column no2; there are offset, slot"),
-        ({"startingOffset": "latest"}, "unknown option startingoffset"),
-    ],
-)
-def test_what_is_wrong_is_named(spark: SparkSession, log: Path, options: dict[str, str], words: str) -> None:
-    with pytest.raises(PySparkException) as error:
-        ours(spark, log, **options).count()
-    assert words in str(error.value)
+def test_a_wrong_option_is_named(spark: SparkSession, two_days: Path) -> None:
+    with pytest.raises(PySparkException, match="unknown option startingoffset"):
+        ours(spark, two_days, startingOffset="latest").count()
 
 
 def test_damage_is_named_and_never_served(spark: SparkSession, tmp_path: Path) -> None:

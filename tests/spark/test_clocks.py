@@ -1,4 +1,4 @@
-"""Batch and streaming jobs handle stations' name and time formats, wrong clocks, and 23-hour days."""
+"""Jobs handle stations' name and time formats, wrong clocks, and 23-hour days."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any
 
+import pytest
 from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
@@ -58,7 +59,7 @@ TIMES: list[tuple[Any, float]] = [
 ]
 
 
-def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path) -> None:
+def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = plain(write(tmp_path, [{"no2": 1.0, "time": time} for time, _ in TIMES])).read(spark)
     columns = ReadingColumns()
     rows = readings(log, columns).select("offset", F.unix_micros("time")).collect()
@@ -67,7 +68,10 @@ def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path) -> No
     }
     counted = running.count_times(log, columns)
     assert counted == Times(publications=len(TIMES), without=1, unread=3, ahead=2)
-    assert counted.words(columns) == [
+    said: list[str] = []
+    monkeypatch.setattr(series, "batch", lambda log, options: [])
+    running.run_batch("series", log, JobOptions(), tmp_path, said.append)
+    assert said == [
         "3 of 19 publications have a `time` that is not a valid time; the publish time is used instead",
         "2 of 19 publications have a `time` more than 3,600 s after they were accepted; "
         "the publish time is used instead",
@@ -100,23 +104,18 @@ def city() -> list[dict[str, Any]]:
 def test_clocks_that_are_ahead_do_not_silence_the_others(spark: SparkSession, tmp_path: Path) -> None:
     out = write(tmp_path / "out", city(), rows_each=250)
     options = JobOptions(columns=ReadingColumns(timezone="Europe/Berlin"), interval_s=600)
-    said: list[str] = []
-    running.run_batch("series", plain(out).read(spark), options, tmp_path / "done", said.append)
-    assert [words.partition(" have")[0] for words in said] == ["1 of 692 publications"]
     log = plain(out, maxFilesPerTrigger="1").follow(spark, running.columns_of("series"))
     queries = running.start("series", log, options, tmp_path / "followed", trigger_s=None)
     seen: dict[str, running.Progress] = {}
     running.follow(queries, seen.update, lambda: False)
     assert [(one.late, one.times.ahead, one.times.publications) for one in seen.values()] == [(0, 1, 692)] * 2
-    rows = []
-    for which in (series.HOURS, series.DAYS):
-        done, followed = (tables.read(tmp_path / each, which) for each in ("done", "followed"))
-        assert done is not None
-        assert followed is not None
-        rows = done.to_pylist()
-        assert followed.to_pylist() == rows
-    days = {(row["station"], row["day"]): row for row in rows}
+    hours, whole_days = (tables.read(tmp_path / "followed", which) for which in (series.HOURS, series.DAYS))
+    assert hours is not None
+    assert whole_days is not None
+    days = {(row["station"], row["day"]): row for row in whole_days.to_pylist()}
     for name in range(1, 6):
         row = days[str(name), date(2026, 3, 29)]
         assert (row["quantity"], row["mean"], row["readings"], row["coverage"]) == ("no2", 10.0 * name, 138, 1.0)
+        own = [row for row in hours.to_pylist() if row["station"] == str(name)]
+        assert [(row["mean"], row["readings"], row["coverage"]) for row in own] == [(10.0 * name, 6, 1.0)] * 23
     assert len(days) == 7

@@ -14,6 +14,7 @@ from pyspark.sql.streaming import StreamingQuery
 
 from cluster import Client, connect
 from cluster.config import ClientPort, Config, Layers, OutputSettings
+from cluster.spark import offsets
 from cluster.spark.jobs import running
 from cluster.spark.jobs.options import JobOptions
 from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
@@ -56,8 +57,7 @@ def rows_read(query: StreamingQuery) -> dict[int, int]:
     assert failure is None, failure
     last: Any = query.lastProgress
     end = None if last is None else last["sources"][0]["endOffset"]
-    found = json.loads(end) if isinstance(end, str) else end or {}
-    return {int(slot): offset for slot, offset in found.items()}
+    return offsets.from_json(json.loads(end) if isinstance(end, str) else end or {})
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -129,11 +129,11 @@ def test_the_cluster_changes_its_size_while_a_query_follows(spark: SparkSession,
     assert len({row[2] for row in rows}) >= 4, "there were changes of view between the rows"
     assert {(publisher, sequence) for publisher, sequence, *_ in rows} == feed.matched()
     assert len(rows) == len(feed.matched()), "a row is there twice"
-    offsets: dict[int, list[int]] = defaultdict(list)
+    by_slot: dict[int, list[int]] = defaultdict(list)
     for *_, slot, offset in rows:
-        offsets[slot].append(offset)
-    assert {slot: sorted(found) for slot, found in offsets.items()} == {
-        slot: list(range(len(found))) for slot, found in offsets.items()
+        by_slot[slot].append(offset)
+    assert {slot: sorted(found) for slot, found in by_slot.items()} == {
+        slot: list(range(len(found))) for slot, found in by_slot.items()
     }
     for name in feed.published:
         mine = sorted((epoch, slot, offset, sequence) for of, sequence, epoch, slot, offset in rows if of == name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,15 @@ HOUR_US = 3_600_000_000
 START_US = 1_735_689_600_000_000  # 2025-01-01
 
 
+@pytest.fixture
+def _closing_batch(spark: SparkSession) -> Iterator[None]:
+    """Restore Spark's default, with which the example's last batch writes the closed windows."""
+    spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "true")
+    yield
+    spark.conf.set("spark.sql.streaming.noDataMicroBatches.enabled", "false")
+
+
+@pytest.mark.usefixtures("_closing_batch")
 def test_the_example(spark: SparkSession, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (program,) = manual.blocks(manual.marked("how-to/analyse-with-spark.md", "spark"), "python")
     assert len([line for line in program.splitlines() if line and not line.startswith("#")]) <= 20

@@ -76,10 +76,18 @@ def test_the_facts(facts: Facts) -> None:
     assert facts.episodes[0] == longest
 
 
-def test_the_page_in_a_browser(facts: Facts, tmp_path: Path) -> None:
-    file = tmp_path / report.PAGE
+@pytest.fixture(scope="module")
+def rendered(facts: Facts, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, Path]:
+    """The page's DOM and its screenshot."""
+    file = tmp_path_factory.mktemp("page") / report.PAGE
     file.write_text(page(facts, "Three days & a <test>"), encoding="utf-8")
-    dom = browse(file, "--dump-dom")
+    shot = file.with_name("seen.png")
+    dom = browse(file, "--dump-dom", f"--screenshot={shot}", "--window-size=1280,3000", "--force-color-profile=srgb")
+    return dom, shot
+
+
+def test_the_page_in_a_browser(facts: Facts, rendered: tuple[str, Path]) -> None:
+    dom, _ = rendered
     assert "<h1>Three days &amp; a &lt;test&gt;</h1>" in dom
     figures = re.findall(r'<figure id="([^"]+)"', dom)
     assert figures == [
@@ -103,14 +111,11 @@ def test_the_page_in_a_browser(facts: Facts, tmp_path: Path) -> None:
     assert not re.findall(r"(?:src|href)=\"(?!#)|url\(|@import|<script", dom), "the page fetches something"
 
 
-def test_the_page_as_it_is_seen(facts: Facts, tmp_path: Path) -> None:
+def test_the_page_as_it_is_seen(rendered: tuple[str, Path]) -> None:
     """A screenshot must contain the colours of the maps, heat maps and line charts."""
     from PIL import Image
 
-    file = tmp_path / report.PAGE
-    file.write_text(page(facts, "Seen"), encoding="utf-8")
-    shot = tmp_path / "seen.png"
-    browse(file, f"--screenshot={shot}", "--window-size=1280,3000", "--force-color-profile=srgb")
+    _, shot = rendered
     with Image.open(shot) as image:
         assert image.width == 1280
         colours = {colour for _, colour in image.convert("RGB").getcolors(maxcolors=1 << 24) or ()}

@@ -18,13 +18,19 @@ from tests.unit.output.store.test_crashes import append, seal, take_over
 from tests.unit.output.store.test_s3 import config_file, no_ambient_credentials  # noqa: F401
 from tests.written_rows import write_rows
 
-pytestmark = pytest.mark.slow
-
 
 def publications(frame):
-    return [(row.publisher, row.sequence) for row in frame.orderBy("offset").collect()]
+    return [(row.publisher, row.sequence) for row in sorted(frame.collect(), key=lambda row: row.offset)]
 
 
+def test_a_query_reads_the_bucket(spark, s3, tmp_path):
+    location = output_location(load_config(config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key)))
+    write_rows(open_disk(location), 0, ROWS[:20])
+    found = publications(spark.read.format("kittiwake").load(location))
+    assert found == [(row.publisher, row.sequence) for row in ROWS[:20]]
+
+
+@pytest.mark.slow
 def test_batch_and_streaming_queries_read_each_row_once_across_a_takeover(spark, s3, store_url, tmp_path):
     config = load_config(config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key, store={"url": store_url}))
     location, story = output_location(config), Story(random.Random(1))
@@ -45,6 +51,7 @@ def test_batch_and_streaming_queries_read_each_row_once_across_a_takeover(spark,
             writer.sync()  # left for the next writer
 
 
+@pytest.mark.slow
 def test_analyse_reads_the_configured_output(s3, tmp_path):
     path = config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key)
     write_rows(open_disk(output_location(load_config(path))), 0, ROWS)
