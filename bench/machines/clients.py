@@ -17,7 +17,7 @@ import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
 from bench.machines.hosts import PUBLIC_ADDRESS, enter_client_network
-from bench.machines.ledger import Ledger
+from bench.machines.ledger import Ledger, Sent
 from cluster import connect
 
 USER = "bench"
@@ -171,12 +171,32 @@ class Clients:
         client.on_publish = self._setter(acknowledged)
         if qos == 1:
             client.on_disconnect = lambda *_: sent.resent.add(sent.acknowledged)
+        else:
+            client.on_log = republication_recorder(sent)
         while self._is_publishing:
             acknowledged.clear()
             client.publish(f"readings/{name}", json.dumps(_reading(name, sent.acknowledged)), qos)
             await acknowledged.wait()
             sent.acknowledged += 1
             await asyncio.sleep(INTERVAL_S)
+
+
+def republication_recorder(sent: Sent) -> Callable[..., None]:
+    """Return a log callback for paho that records each QoS 2 reading that the device publishes again after its PUBREL.
+
+    MQTT forbids this, and a broker must treat it as a new message. paho 2.2 does it when PUBCOMP was lost and its first
+    reconnection attempt fails.
+    """
+    released = -1
+
+    def record(_client: object, _data: object, _level: int, line: str) -> None:
+        nonlocal released
+        if line.startswith("Sending PUBREL"):
+            released = sent.acknowledged
+        elif line.startswith("Sending PUBLISH") and released == sent.acknowledged:
+            sent.resent.add(released)
+
+    return record
 
 
 def _reading(source: str, number: int) -> dict[str, Any]:

@@ -13,7 +13,7 @@ until every subscriber receives from every publisher again, and the next begins 
     return_s      the same after the repair, while the machine rejoins and gets its share of the processes
     lost          acknowledged readings that a subscriber never received
     duplicated    repeated deliveries without the `redelivered` flag or MQTT's DUP flag
-    redelivered   repeated deliveries with such a flag, or of a QoS 1 message that its device sent twice
+    redelivered   repeated deliveries with such a flag, or of a message that its device sent again as a new one
     out_of_order  readings that arrived after a later reading of the same publisher
     missing       readings that an offline session, the retained readings or the matched output lack at the end
     capture       readings found in the packets between machines, and as a control in those to PostgreSQL (no TLS)
@@ -93,6 +93,9 @@ class Trial:
         self._wait_for_service()
         missing = self._clients.finish(self._options.timeout) | {"output": self._missing_from_output()}
         marks[-1] = self._ledger.mark()
+        for (subscriber, publisher), stream in self._ledger.streams.items():
+            if stream.repeats:
+                print(f"{subscriber} received again from {publisher} (n, flagged): {stream.repeats}", file=sys.stderr)
         for row, (first, last) in zip(rows, itertools.pairwise(marks), strict=True):
             row |= self._ledger.count(first, last)
         return {

@@ -14,7 +14,7 @@ class Sent:
 
     acknowledged: int = 0
     resent: set[int] = field(default_factory=set)
-    """The readings that an MQTT device sent twice with QoS 1, which lets the broker deliver them twice."""
+    """The readings that an MQTT device sent twice, with QoS 1 or after PUBREL, so that they may arrive twice."""
 
 
 @dataclass

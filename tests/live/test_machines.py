@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from bench.machines.ledger import Ledger
+from bench.machines.clients import republication_recorder
+from bench.machines.ledger import Ledger, Sent
 from tests.manual import ROOT
 from tests.outside import needs_programs
 from tests.selection import slow
@@ -50,3 +51,12 @@ def test_the_ledger_counts_each_kind_of_wrong_delivery(monkeypatch):
     counts = ledger.count({"device": 0}, ledger.mark())
     assert counts == {"lost": 1, "duplicated": 1, "redelivered": 2, "out_of_order": 1}
     assert (ledger.pause_s(0, 9), ledger.pause_s(7.5, 20)) == (4, 12)
+
+
+def test_only_a_publication_after_its_own_release_counts_as_sent_twice():
+    record = republication_recorder(sent := Sent())
+    for packets in ("PUBLISH PUBLISH PUBREL PUBREL", "PUBLISH PUBREL PUBLISH PUBREL", "PUBLISH PUBREL"):
+        for packet in packets.split():
+            record(None, None, 0, f"Sending {packet} (...)")
+        sent.acknowledged += 1
+    assert sent.resent == {1}
