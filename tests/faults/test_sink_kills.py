@@ -21,6 +21,7 @@ from cluster.client import connect
 from cluster.config import load_config
 from cluster.wire.dead_letters import pending_letters
 from tests.outside import needs_programs
+from tests.selection import slow
 
 PATIENCE_S = 120
 BATCH = 50
@@ -91,8 +92,7 @@ async def scenario(folder, server, kills):
     print(f"{kills} kills, {published:,} readings, {len(letters)} dead letters")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kills", [6, 100])
+@pytest.mark.parametrize("kills", [3, slow(100)])
 def test_each_row_is_there_once(tmp_path, kills):
     needs_programs("initdb")
     with PostgresServer() as server:

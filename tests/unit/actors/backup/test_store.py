@@ -22,6 +22,7 @@ from cluster.connection_point.journal import DeadLetter, SaveSession
 from cluster.errors import RefusedError
 from cluster.users.document import read_users
 from cluster.users.secrets import stored_secret
+from tests.selection import slow
 from tests.unit.actors.backup.test_backup import login, numbers_until_end
 from tests.unit.actors.storage.contract.test_sessions import opened, random_writes, saved
 from tests.unit.commands.test_cli import kittiwake
@@ -67,8 +68,7 @@ def test_all_slots_are_exported_as_of_one_instant_and_no_writer_is_fenced(file, 
     assert [read_dead_letters(new), saved(new, 0), saved(new, 2)] == before
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("has_bucket", [False, True])
+@pytest.mark.parametrize("has_bucket", [False, slow(True)])
 def test_a_backup_moves_to_a_store_and_back(file, tmp_path, has_bucket, request):
     def placed(text):
         if not has_bucket:

@@ -15,9 +15,10 @@ from actors.storage.postgres import Ownership
 from actors.storage.waiting import StoreWait
 from bench.common.servers import PostgresServer
 from cluster.coordinator.lease import Lease
+from tests.outside import needs_programs
+from tests.selection import slow
 from tests.unit.actors.storage.test_postgres import connect, insert, numbers
 
-pytestmark = pytest.mark.slow
 PATIENCE_S = 30
 
 
@@ -59,13 +60,14 @@ class Pair:
 
 @pytest.fixture
 def pair(monkeypatch):
+    needs_programs("initdb")
     monkeypatch.setattr(postgres_connection, "OVERDUE_S", 0.1)
     monkeypatch.setattr(waiting, "RETRY_S", 0.05)
     with contextlib.ExitStack() as stack:
         yield Pair(stack)
 
 
-@pytest.mark.parametrize("fault", ["crashed", "suspended"])
+@pytest.mark.parametrize("fault", ["crashed", slow("suspended")])
 def test_writers_and_the_lease_continue_on_the_promoted_standby(pair, fault):
     with connect(pair.url) as postgres, contextlib.ExitStack() as faults:
         table = LeaseTable(postgres, Candidate("first", "node", "host", 1))
@@ -86,6 +88,7 @@ def test_writers_and_the_lease_continue_on_the_promoted_standby(pair, fault):
             pair.owner.write(insert(3))
 
 
+@pytest.mark.slow
 def test_a_commit_that_only_the_lost_primary_has_is_repeated_on_its_successor(pair):
     pair.standby.crash()
     writing = pair.retried(pair.owner.write, insert(2))
@@ -97,6 +100,7 @@ def test_a_commit_that_only_the_lost_primary_has_is_repeated_on_its_successor(pa
     assert numbers(pair.postgres) == [1, 2]
 
 
+@pytest.mark.slow
 def test_no_write_succeeds_without_the_synchronous_standby_even_if_its_wait_is_cancelled(pair):
     pair.standby.crash()
     writing = pair.once(pair.owner.write, insert(2))
