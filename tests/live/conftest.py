@@ -1,15 +1,17 @@
-"""Two clusters that run side by side and are shared by the live tests, because startup takes seconds."""
+"""Clusters that are shared by the live tests, because startup takes seconds."""
 
 from __future__ import annotations
 
 import gc
 import warnings
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 from bench.common.process import free_ports
 from tests.live.processes import Up
+from tests.live.ray_nodes import ray_cluster
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -19,6 +21,13 @@ def _collected() -> Iterator[None]:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
         gc.collect()
+
+
+@pytest.fixture(scope="module")
+def raylets() -> Iterator[Any]:
+    """A Ray cluster of three nodes, shared by a module. A test that shuts Ray down needs its own `ray_cluster`."""
+    with ray_cluster(head_cpus=1, workers=2) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="session")

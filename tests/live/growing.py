@@ -85,7 +85,7 @@ def write_policy(folder):
     return str(folder / "policy.yaml")
 
 
-async def until(admin, nodes, points):
+async def until(admin, nodes, points, slices_each=0):
     """Wait until the cluster is calm with this many worker nodes and connection points, and return the workers."""
     begun_s = time.monotonic()
     while time.monotonic() < begun_s + PATIENCE_S:
@@ -94,7 +94,8 @@ async def until(admin, nodes, points):
             workers = [one for one in status["machines"] if one["cpus"]]
             states = [one["state"] for one in status["members"] if one["layer"] == "connection_point"]
             is_calm = (status["operation"] or {}).get("state") != "running" and not status["drains"]
-            if is_calm and len(workers) == nodes and states == ["serving"] * points:
+            is_spread = all(len(one["slices"]) >= slices_each for one in workers)
+            if is_calm and is_spread and len(workers) == nodes and states == ["serving"] * points:
                 note(f"{nodes} nodes, {points} connection points: {time.monotonic() - begun_s:.0f} s")
                 return workers
         await asyncio.sleep(0.25)
@@ -127,11 +128,16 @@ async def story(config, fewest):
                 for _ in range(40):
                     await crowd.enter_async_context(connect(url))
                 await until(admin, fewest + 1, 4)
-                await admin.scale(replace=[("matcher", 0), ("exit_point", 0)])  # so that the drain has slices to move
-                grown = await until(admin, fewest + 1, 4)
+                # The drain should have slices to move. With a store, the coordinator gives the new node its share by
+                # itself, and a request from here would race with those moves, which change the slots.
+                if config.store.url is None:
+                    await admin.scale(replace=[("matcher", 0), ("exit_point", 0)])
+                grown = await until(admin, fewest + 1, 4, slices_each=1)
             workers = await until(admin, fewest, 1)
             explained = await admin.autoscaler(count=50)
             note(text_of(explained | {"decisions": []}))
+            for operation in await admin.transitions():
+                note(f"{operation['state']}: {operation['wanted']}")
             coordinators = [next(one["node"] for one in workers if one["coordinator"])]
             if config.store.url is not None:
                 begun_s = time.monotonic()

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 import yaml
 
-from actors.launch import Broker, launch, prepare_environment
-from actors.startup.local_ray import without_dashboard
+from actors.launch import Broker, launch
 from actors.storage.recording import Recording
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics
 from tests.live.processes import PATIENCE_S, PATIENT, printed
+from tests.live.ray_nodes import ray_cluster
 from tests.live.traffic import traffic
 
 pytestmark = [
@@ -32,6 +32,13 @@ LOAD = {"utilization", "slo delay", "slo subscribing", "queue"}
 CONFIGURED = {"connection_point": 2, "access_point": 2, "matcher": 3, "exit_point": 2}
 LIGHTER = 40
 """The divisor for utilization targets, large enough that even a fast host scales out."""
+QUICKEN = 60
+LOOK_BACK_S, WARMUP_S, UPSCALE_DELAY_S = 4, 2, 1.5
+"""Durations after quickening, which would otherwise shorten them to one metrics interval of 250 ms.
+
+Utilization includes the time that a slice waits for a core, so on a busy host single intervals of an idle slice exceed
+the lightened targets. Each such interval would start another resize, or restart the wait before a scale-in.
+"""
 
 POLICY = """\
 apiVersion: kittiwake/v1
@@ -101,10 +108,12 @@ def lightened(directory: Path) -> Path:
     policy = yaml.safe_load((CONFIGS / cluster["autoscaler"]).read_text(encoding="utf-8"))
     for name, layer in policy["layers"].items():
         layer["max_replicas"] = CONFIGURED[name] + 1
+        layer["upscale_delay_s"] = UPSCALE_DELAY_S * QUICKEN
         for trigger in layer["triggers"]:
             if trigger["type"] == "utilization":
                 trigger |= {key: trigger[key] / LIGHTER for key in ("target", "min", "max")}
-    policy["guards"]["require_placeable"] = False
+    policy["look_back_period_s"] = LOOK_BACK_S * QUICKEN
+    policy["guards"] |= {"require_placeable": False, "warmup_s": WARMUP_S * QUICKEN}
     cluster["timing"]["role_lost_ms"] = PATIENT.role_lost_ms
     (directory / cluster["autoscaler"]).write_text(yaml.safe_dump(policy), encoding="utf-8")
     path = directory / "cluster.yaml"
@@ -118,21 +127,14 @@ def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls_tenfold
     auto`). The benchmark overrides ports and data directory, speeds up the policy, and checks deliveries by brute
     force.
     """
-    prepare_environment()
-    from ray.cluster_utils import Cluster
-
     plot = tmp_path / "tenfold.png"
     command = [
         *(sys.executable, "-m", "bench.autoscale", "--pattern", "tenfold", "--config", str(lightened(tmp_path))),
-        *("--on-ray", "--seconds", "15", "--peak", "1500", "--quicken", "60", "--subscriptions", "1000"),
+        *("--on-ray", "--seconds", "15", "--peak", "1500", "--quicken", str(QUICKEN), "--subscriptions", "1000"),
         *("--clients", "4", "--after", "120", "--until-shrunk", "--plot", str(plot), "--json"),
     ]
-    with without_dashboard():
-        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 24, "include_dashboard": False})
-    try:
+    with ray_cluster(head_cpus=24, workers=0) as cluster:
         said = printed(command, environment=os.environ | {"RAY_ADDRESS": cluster.address})
-    finally:
-        cluster.shutdown()
     (run,) = json.loads(said.splitlines()[-1])["runs"]
     assert (run["lost"], run["doubled"], run["out_of_order"], run["oracle_differences"]) == (0, 0, 0, 0)
     assert (run["policy"], run["config"], run["not_done"]) == ("balanced", "cluster.yaml", 0)
@@ -147,6 +149,6 @@ def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls_tenfold
     grown = [one for one in steps if one["to"] > one["from"]]
     assert grown, "it grew"
     assert all(set(one["triggers"]) & LOAD for one in grown), f"for load, {grown}"
-    assert sum(sizes[-1].values()) < max(sum(one.values()) for one in sizes), "and shrank again"
+    assert sum(sizes[-1].values()) < max(sum(one.values()) for one in sizes), f"and shrank again, {sizes}"
     assert all(one["exit_point"] >= -(-one["matcher"] // 4) for one in sizes)
     assert plot.stat().st_size > 10_000

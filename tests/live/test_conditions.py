@@ -7,6 +7,8 @@ import os
 import signal
 from itertools import accumulate
 
+import pytest
+
 from actors.launch import launch
 from bench.common.process import free_ports
 from cluster import connect, connect_sync
@@ -42,6 +44,7 @@ class Numbers:
         await eventually(lambda: len(self.sums["sum-of-sums"]) >= before + 200)
 
 
+@pytest.mark.slow
 def test_each_result_is_published_once_while_its_home_leaves_and_is_killed(tmp_path):
     port = free_ports(2)
     url = f"kittiwake://127.0.0.1:{port}"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bench.common.process import free_ports
-from tests.live.processes import PATIENCE_S, Up, wait_for
+from tests.live.processes import PATIENCE_S, Up, lives, wait_for
 from tests.live.traffic import traffic
 
 pytestmark = pytest.mark.live
@@ -21,10 +21,11 @@ RAY_GIVES_UP_S = 10
 
 def control_service(up: Up) -> int:
     """Return the pid of the control service that `up` has started."""
-    (found,) = (pid for pid in up.family if b"gcs_server" in Path(f"/proc/{pid}/cmdline").read_bytes())
+    (found,) = (pid for pid in filter(lives, up.family) if b"gcs_server" in Path(f"/proc/{pid}/cmdline").read_bytes())
     return found
 
 
+@pytest.mark.slow
 def test_traffic_goes_on_without_rays_control_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAY_gcs_rpc_server_reconnect_timeout_s", str(RAY_GIVES_UP_S))
     up = Up(tmp_path, name="control", client_port={"port": free_ports(1)}, layers={"matchers": 2})

@@ -13,13 +13,9 @@ import urllib.request
 import psycopg
 import pytest
 
-from actors.launch import prepare_environment
-from actors.startup.local_ray import without_dashboard
 from tests.live.processes import lives, parent, wait_for
-from tests.live.test_nodes import pytestmark as node_marks
-from tests.live.test_nodes import raylet_of, raylets  # noqa: F401 (a fixture)
-
-pytestmark = [*node_marks, pytest.mark.slow]
+from tests.live.ray_nodes import ray_cluster, raylet_of
+from tests.live.test_nodes import pytestmark  # noqa: F401
 
 
 class Machine:
@@ -59,12 +55,12 @@ def pids(status):
     return [status["coordinator"]["pid"], *(row["pid"] for row in status["members"])]
 
 
-def settings_for(ray_cluster, store_url):
+def settings_for(cluster, store_url):
     return {
         "name": "city",
         "data_directory": "data",
         "store": {"url": store_url},
-        "ray": {"address": ray_cluster.address, "lane_host": "127.0.0.1"},
+        "ray": {"address": cluster.address, "lane_host": "127.0.0.1"},
         "client_port": {"port": 0},
         "mqtt": {"enabled": False},
         "metrics": {"port": 0},
@@ -73,8 +69,28 @@ def settings_for(ray_cluster, store_url):
     }
 
 
-def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request):  # noqa: F811
-    settings = settings_for(raylets, store_url)
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+def test_a_cluster_outlives_up_and_is_reloaded_and_stopped_from_another_machine(store_url, tmp_path, stack):
+    settings = settings_for(stack.enter_context(ray_cluster(head_cpus=1, workers=0)), store_url)
+    settings["web"] = {"enabled": False}
+    changed = settings | {"conditions": {"warm": "exists t then when t > 8 per all"}}
+    one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", changed)
+    one.run("up", "--detach")
+    assert "applied conditions.warm" in other.run("reload")[0]
+    running = pids(other.status())
+    assert "remaining processes" not in other.run("stop")[1]
+    wait_for(lambda: not any(map(lives, running)), "processes were left behind")
+
+
+@pytest.mark.slow
+def test_the_life_of_a_detached_cluster(store_url, tmp_path, stack):
+    cluster = stack.enter_context(ray_cluster(head_cpus=1, workers=2))
+    settings = settings_for(cluster, store_url)
     one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", settings)
     third = Machine(tmp_path / "third", settings)
 
@@ -114,33 +130,26 @@ def test_the_life_of_a_detached_cluster(raylets, store_url, tmp_path, request): 
 
     # All machines are lost, and a new Ray cluster replaces them.
     running = pids(one.status())
-    raylets.shutdown()
+    stack.close()
     wait_for(lambda: not any(map(lives, running)), "the processes outlived their nodes")
-    with without_dashboard():
-        raylets = type(raylets)(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
-    request.addfinalizer(raylets.shutdown)
-    nodes = [raylets.add_node(num_cpus=1) for _ in range(2)]
-    settings["ray"]["address"] = raylets.address
+    cluster = stack.enter_context(ray_cluster(head_cpus=0, workers=2))
+    settings["ray"]["address"] = cluster.address
     fourth = Machine(tmp_path / "fourth", settings)
     assert "restarting the cluster" in fourth.run("up", "--detach")[1]
     one.run("pub", '{"no2": 2}', **login)
 
     status = one.status()
     running = pids(status)
-    victim = next(node for node in nodes if raylet_of(node) == parent(status["coordinator"]["pid"]))
-    raylets.remove_node(victim, allow_graceful=False)
+    victim = next(node for node in cluster.worker_nodes if raylet_of(node) == parent(status["coordinator"]["pid"]))
+    cluster.remove_node(victim, allow_graceful=False)
     assert "remaining processes" not in fourth.run("stop")[1]
     wait_for(lambda: not any(map(lives, running)), "processes were left behind")
 
 
-def test_the_second_standby_takes_over_when_the_coordinator_and_the_first_are_lost(store_url, tmp_path, request):
-    prepare_environment()
-    from ray.cluster_utils import Cluster
-
-    with without_dashboard():
-        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
-    request.addfinalizer(cluster.shutdown)
-    nodes = [cluster.add_node(num_cpus=1) for _ in range(3)]
+@pytest.mark.slow
+def test_the_second_standby_takes_over_when_the_coordinator_and_the_first_are_lost(store_url, tmp_path, stack):
+    cluster = stack.enter_context(ray_cluster(head_cpus=0, workers=3))
+    nodes = cluster.worker_nodes
     settings = settings_for(cluster, store_url)
     settings["ray"]["cpus_per_role"] = 0.1
     machine = Machine(tmp_path / "machine", settings)
@@ -167,7 +176,8 @@ def test_the_second_standby_takes_over_when_the_coordinator_and_the_first_are_lo
             os.kill(pid, signal.SIGKILL)
 
 
-def test_reloaded_settings_move_with_the_coordinator(raylets, store_url, tmp_path):  # noqa: F811
+@pytest.mark.slow
+def test_reloaded_settings_move_with_the_coordinator(raylets, store_url, tmp_path):
     settings = settings_for(raylets, store_url)
     changed = settings | {"conditions": {"warm": "exists t then when t > 8 per all"}}
     changed["web"] = {"port": 0, "title": "Fleet"}
@@ -193,7 +203,8 @@ def test_reloaded_settings_move_with_the_coordinator(raylets, store_url, tmp_pat
     one.run("stop")
 
 
-def test_a_reloaded_sink_moves_with_the_coordinator(raylets, store_url, tmp_path):  # noqa: F811
+@pytest.mark.slow
+def test_a_reloaded_sink_moves_with_the_coordinator(raylets, store_url, tmp_path):
     settings = settings_for(raylets, store_url) | {"web": {"enabled": False}}
     sink = {"filter": "exists n", "postgres": {"url": store_url, "table": "public.r", "columns": {"n": "int"}}}
     one, other = Machine(tmp_path / "one", settings), Machine(tmp_path / "other", settings | {"sinks": {"a": sink}})

@@ -12,7 +12,7 @@ import yaml
 
 from bench.common.process import free_ports
 from tests.live.processes import wait_for
-from tests.live.test_detached import Machine, pytestmark, raylets, settings_for  # noqa: F401
+from tests.live.test_detached import Machine, pytestmark, settings_for  # noqa: F401
 
 CUSTOMER = {"receive": 'customer == "{user}"', "past": "31d"}
 JSON = {"Content-Type": "application/json"}
@@ -42,7 +42,8 @@ def request(opener, url, body=None, headers=()):
         return json.loads(response.read() or "null")
 
 
-def test_a_detached_cluster_is_operated_backed_up_and_restored(raylets, store_url, postgres_server, hook, tmp_path):  # noqa: F811
+@pytest.mark.slow
+def test_a_detached_cluster_is_operated_backed_up_and_restored(raylets, store_url, postgres_server, hook, tmp_path):
     port, browser = free_ports(1), urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
     settings = settings_for(raylets, store_url) | {
         "client_port": {"port": port, "tls": {"certificate": "server.pem", "key": "server.key"}},

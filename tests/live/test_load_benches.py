@@ -20,6 +20,7 @@ def figures_of(name: str, *arguments: str) -> dict[str, Any]:
     return figures
 
 
+@pytest.mark.slow
 def test_overload_ends_and_everything_acknowledged_is_delivered() -> None:
     figures = figures_of(
         "overload", "--seconds", "2", "--calibrate", "2", "--calm", "1", "--after", "2", "--subscriptions", "200"

@@ -90,19 +90,28 @@ def test_guests_come_in_as_the_directory_and_their_tokens_say(up: Up) -> None:
         more = {"connect_timeout_s": PATIENCE_S, "reconnect": False}
         async with connect(url, user="luis", password=PASSWORD, **more) as luis:
             stream = await luis.subscribe("exists n")
-            ends = int(time.time()) + 10
-            ana = connect(url, password=token(exp=ends, iat=ends - 60, role="all"), **more)
-            await ana
-            assert ana.client_id.startswith("ana/")
-            await ana.publish({"n": 1})
-            assert (await stream.take(1))[0].publisher == ana.client_id
-            await eventually(lambda: ana.closed)
-            assert time.time() >= ends - 0.1  # the connection point looks at the clock every 50 ms
-            with pytest.raises(ConnectionLostError) as raised:
-                await ana.publish({"n": 2})
-            assert raised.value.code == "expired"
+            now = int(time.time())
+            async with connect(url, password=token(exp=now + 600, iat=now - 60, role="all"), **more) as ana:
+                assert ana.client_id.startswith("ana/")
+                await ana.publish({"n": 1})
+                assert (await stream.take(1))[0].publisher == ana.client_id
         with pytest.raises(ConnectionLostError, match="the name or the secret is wrong"):
             await connect(url, user="luis", password=WRONG, **more)
+
+    asyncio.run(story())
+
+
+@pytest.mark.slow
+def test_a_client_is_disconnected_when_its_token_expires(up: Up) -> None:
+    async def story() -> None:
+        ends = int(time.time()) + 10
+        password = token(exp=ends, iat=ends - 60, role="all")
+        ana = await connect(up.endpoints[0], password=password, connect_timeout_s=PATIENCE_S, reconnect=False)
+        await eventually(lambda: ana.closed)
+        assert time.time() >= ends - 0.1  # the connection point looks at the clock every 50 ms
+        with pytest.raises(ConnectionLostError) as raised:
+            await ana.publish({"n": 2})
+        assert raised.value.code == "expired"
 
     asyncio.run(story())
 

@@ -122,6 +122,7 @@ async def check_found_alike(broker: Broker, path: Path) -> dict[str, str]:
     return by_file
 
 
+@pytest.mark.slow
 def test_every_slice_is_found_and_scraped_and_its_books_hold(tmp_path: Path) -> None:
     async def story() -> None:
         config = Config(

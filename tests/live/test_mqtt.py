@@ -93,6 +93,7 @@ def test_the_benchmark_of_retained_topics() -> None:
     assert all(one["cpu_ms"] > 0 for one in results.values())
 
 
+@pytest.mark.slow
 def test_the_benchmark_of_devices() -> None:
     small = ["--clients", "20", "--filters", "3", "--seconds", "1", "--json"]
     figures = json.loads(printed([sys.executable, "-m", "bench.devices", *small]))

@@ -1,4 +1,4 @@
-"""Kittiwake spreads its slices over an external three-node Ray cluster, and survives the loss of a node."""
+"""A cluster without a store, on an external three-node Ray cluster, survives the loss of a node."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from typing import Any
 
 import pytest
 
-from actors.launch import prepare_environment
-from actors.startup.local_ray import without_dashboard
 from cluster.config import ClientPort, Config, Layers, RaySettings
 from tests.live.lasting import Lasting, lasting
-from tests.live.processes import PATIENT, lives, parent, wait_for
+from tests.live.processes import PATIENT, parent
+from tests.live.ray_nodes import raylet_of
 from tests.live.test_recovery import back
-from tests.live.test_scaling import WAVES, scale, slots
+from tests.live.test_scaling import WAVES, scale
 from tests.live.traffic import traffic
 
 pytestmark = [
@@ -24,24 +23,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
-ONE = {"matchers": 1, "exit_points": 1, "access_points": 1}
 TWO = {"matchers": 2, "exit_points": 2, "access_points": 2}
-
-
-@pytest.fixture(scope="module")
-def raylets() -> Iterator[Any]:
-    """A Ray cluster of three nodes on this machine."""
-    prepare_environment()
-    from ray.cluster_utils import Cluster
-
-    with without_dashboard():
-        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 1, "include_dashboard": False})
-    try:
-        for _ in range(2):
-            cluster.add_node(num_cpus=1)
-        yield cluster
-    finally:
-        cluster.shutdown()
 
 
 @pytest.fixture(scope="module")
@@ -59,32 +41,7 @@ def live(raylets: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Las
         yield made
 
 
-def raylet_of(node: Any) -> int:
-    """Return the pid of a node's raylet."""
-    (process,) = node.all_processes["raylet"]
-    return int(process.process.pid)
-
-
-def test_slices_are_spread_over_the_nodes_and_leave_nothing_there(live: Lasting) -> None:
-    broker = live.broker
-
-    async def story() -> list[int]:
-        async with traffic(broker):
-            await scale(broker, **TWO)
-            members = (await broker.status())["members"]
-            assert len(members) == 8
-            assert len({parent(row["pid"]) for row in members}) == 3, "the slices are spread over the nodes"
-            await scale(broker, replace=[("matcher", 1)])
-            await scale(broker, **ONE)
-            for layer in ("matcher", "exit_point", "access_point"):
-                assert len(await slots(broker, layer)) == 1
-        left = {row["pid"] for row in (await broker.status())["members"]}
-        return [row["pid"] for row in members if row["pid"] not in left]
-
-    pids = live.run(story())
-    wait_for(lambda: not any(map(lives, pids)), "processes were left behind on the nodes")
-
-
+@pytest.mark.slow
 def test_a_node_that_is_lost_is_made_up_for_on_the_others(live: Lasting, raylets: Any) -> None:
     broker = live.broker
 

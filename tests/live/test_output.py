@@ -20,7 +20,6 @@ from cluster.output.rows import attributes_of
 from tests.live.processes import COMMAND, PATIENCE_S, PATIENT, Up, printed
 from tests.live.test_recovery import strike
 from tests.live.traffic import Traffic, traffic
-from tests.selection import slow
 
 pytestmark = [
     pytest.mark.live,
@@ -52,8 +51,8 @@ async def write_stored(broker: Broker, made: Traffic, acknowledged: list[int], e
             await asyncio.sleep(0.002)
 
 
-@pytest.mark.parametrize("slots", [(0,), slow((0, 1, 0))], ids=["once", "three times"])
-def test_exit_points_die_while_they_write(tmp_path: Path, slots: tuple[int, ...]) -> None:
+@pytest.mark.slow
+def test_exit_points_die_while_they_write(tmp_path: Path) -> None:
     config = Config(
         name="output",
         data_directory=str(tmp_path),
@@ -71,7 +70,7 @@ def test_exit_points_die_while_they_write(tmp_path: Path, slots: tuple[int, ...]
             kept.append(made)
             enough = asyncio.Event()
             careful = asyncio.create_task(write_stored(broker, made, acknowledged, enough))
-            for slot in slots:
+            for slot in (0, 1, 0):
                 before = len(acknowledged)
                 async with asyncio.timeout(PATIENCE_S):
                     while len(acknowledged) < before + 20:

@@ -19,6 +19,7 @@ import yaml
 from actors.commands.top import snapshot
 from actors.commands.top_view import screen
 from actors.launch import Broker, launch
+from actors.monitoring.discovery import FILE_NAME
 from actors.monitoring.rendering import render
 from actors.monitoring.rendering.prometheus import Prometheus, Series
 from bench.common.process import free_ports
@@ -27,8 +28,10 @@ from cluster.metrics import OUTPUT, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
+from tests.live.test_metrics import check_books, check_found_alike, scrape
 from tests.live.traffic import traffic
 from tests.queries import selectors
+from tests.selection import slow
 from tests.unit.metrics.test_rules import ALERTS, RECORDED, rules
 
 pytestmark = [
@@ -169,6 +172,9 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Promethe
                     await kill_matcher(broker)
                     await until(lambda: len(server.now("up == 1")) == 8, "newcomers are not found, or leavers kept")
                     await shown(broker)
+                    known = await check_found_alike(broker, directory / "data" / FILE_NAME)
+                    for samples in await scrape(known.values()):
+                        check_books(samples)
                     left: dict[str, str] = {}
 
                     def complete() -> bool:
@@ -239,10 +245,12 @@ def test_series_are_few_and_none_is_of_a_client(watched: tuple[Prometheus, rende
     assert not [value for value in values if "subscriber" in value or "publisher-" in value or "rounder" in value]
 
 
-def test_panels_are_drawn(watched: tuple[Prometheus, render.Window], tmp_path: Path) -> None:
+@pytest.mark.parametrize("names", ["transitions", slow("*")])
+def test_panels_are_drawn(watched: tuple[Prometheus, render.Window], tmp_path: Path, names: str) -> None:
     server, window = watched
-    written = render.render(sorted(render.FOLDER.glob("*.json")), server, window, tmp_path)
-    assert [path.stem for path in written] == sorted(path.stem for path in render.FOLDER.glob("*.json"))
+    files = sorted(render.FOLDER.glob(f"{names}.json"))
+    written = render.render(files, server, window, tmp_path)
+    assert [path.stem for path in written] == [path.stem for path in files] != []
     for path in written:
         assert path.read_bytes().startswith(b"\x89PNG")
         if path.stem != "edges":  # this cluster has no uplink

@@ -249,6 +249,7 @@ def test_alarms_are_exact_while_the_cluster_scales_and_each_role_is_killed(live:
     live.run(story())
 
 
+@pytest.mark.slow
 def test_a_cluster_that_was_killed_comes_back_with_its_view(live: Lasting) -> None:
     """This test must run last, because it kills the shared cluster and starts a new one."""
 

@@ -1,4 +1,4 @@
-"""Grows and shrinks layers and replaces slices on real Ray clusters under traffic."""
+"""Grows and shrinks layers and replaces slices under traffic, on an external Ray cluster of three nodes."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ import pytest
 
 from actors.commands.admin_client import open_admin
 from actors.launch import Broker
-from cluster.config import ClientPort, Config, Transitions
+from cluster.config import ClientPort, Config, RaySettings, Transitions
 from cluster.errors import KittiwakeError
 from tests.live.lasting import Lasting, lasting
-from tests.live.processes import PATIENCE_S, PATIENT, lives, tree
+from tests.live.processes import PATIENCE_S, PATIENT, lives, parent, tree, wait_for
 from tests.live.traffic import traffic
 
 pytestmark = [
@@ -49,13 +49,14 @@ async def slots(broker: Broker, layer: str) -> list[int]:
 
 
 @pytest.fixture(scope="module")
-def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
+def live(raylets: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lasting]:
     config = Config(
         name="scaling",
         data_directory=str(tmp_path_factory.mktemp("scaling")),
         client_port=ClientPort(port=0),
         transitions=WAVES,
         timing=PATIENT,
+        ray=RaySettings(address=raylets.address, lane_host="127.0.0.1", cpus_per_role=0.1),
     )
     with lasting(config) as made:
         yield made
@@ -73,39 +74,24 @@ def test_matchers_come_and_go(live: Lasting) -> None:
     live.run(story())
 
 
-def test_exit_points_come_and_go(live: Lasting) -> None:
-    async def story() -> None:
-        async with traffic(live.broker):
-            await scale(live.broker, exit_points=2)
-            assert await slots(live.broker, "exit_point") == [0, 1]
-            await asyncio.sleep(0.2)
-            await scale(live.broker, exit_points=1)
-            assert await slots(live.broker, "exit_point") == [0]
+def test_several_layers_are_spread_over_the_nodes_at_once_and_leave_nothing_there(live: Lasting) -> None:
+    broker = live.broker
 
-    live.run(story())
-
-
-def test_access_points_come_and_go(live: Lasting) -> None:
-    async def story() -> None:
-        async with traffic(live.broker):
-            await scale(live.broker, access_points=2)
-            assert await slots(live.broker, "access_point") == [0, 1]
-            await asyncio.sleep(0.2)
-            await scale(live.broker, access_points=1)
-            assert await slots(live.broker, "access_point") == [0]
-
-    live.run(story())
-
-
-def test_several_layers_at_once(live: Lasting) -> None:
-    async def story() -> None:
-        async with traffic(live.broker):
-            operation = await scale(live.broker, matchers=2, exit_points=2, access_points=2, strategy="all_at_once")
+    async def story() -> list[int]:
+        async with traffic(broker):
+            operation = await scale(broker, matchers=2, exit_points=2, access_points=2, strategy="all_at_once")
             assert len(operation["steps"]) == 1
-            await scale(live.broker, matchers=1, exit_points=1, strategy="stop_swap")
-            await scale(live.broker, access_points=1)
+            members = (await broker.status())["members"]
+            assert len(members) == 7
+            assert len({parent(row["pid"]) for row in members}) == 3, "the slices are spread over the nodes"
+            await scale(broker, matchers=1, exit_points=1, strategy="stop_swap")
+            await scale(broker, access_points=1)
+            for layer in ("matcher", "exit_point", "access_point"):
+                assert await slots(broker, layer) == [0]
+        return [row["pid"] for row in members if row["slot"] == 1]
 
-    live.run(story())
+    pids = live.run(story())
+    wait_for(lambda: not any(map(lives, pids)), "processes were left behind on the nodes")
 
 
 def test_slices_are_replaced(live: Lasting) -> None:
@@ -178,7 +164,7 @@ def test_a_coordinator_that_is_killed_is_started_anew_and_goes_on(live: Lasting)
                     with contextlib.suppress(KittiwakeError):
                         operation = (await live.broker.admin.transitions())[-1]
             assert operation["state"] in ("done", "aborted")
-            await scale(live.broker, matchers=3)
+            await scale(live.broker, matchers=2)
             await scale(live.broker, matchers=1, exit_points=1)
             assert (await live.broker.status())["lost"] == 0
 

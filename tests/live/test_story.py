@@ -26,6 +26,7 @@ from cluster.config import load_config
 from cluster.errors import ConnectionLostError, KittiwakeError
 from tests.live.processes import COMMAND, PATIENCE_S, Up, end, listens_at, tree, wait_for
 from tests.live.traffic import traffic
+from tests.selection import slow
 
 pytestmark = pytest.mark.live
 
@@ -161,6 +162,7 @@ def sessions(up: Up) -> int:
     return int(asked(up).get("sessions", -1))
 
 
+@pytest.mark.slow
 def test_a_client_that_stands_still_is_dropped_and_comes_back(small: Up, tmp_path: Path) -> None:
     """SIGSTOP leaves the client's socket open, so the broker closes it after three missed heartbeats."""
     said = tmp_path / "out"
@@ -286,7 +288,7 @@ def test_sigint_ends_it_cleanly_under_load_and_tells_the_clients(large: Up) -> N
     assert large.stderr.rstrip().endswith("kittiwake: down")
 
 
-@pytest.mark.parametrize("started", [1, 3, 6])
+@pytest.mark.parametrize("started", [slow(1), 3, slow(6)])
 def test_sigint_while_it_starts_ends_it_cleanly(tmp_path: Path, started: int) -> None:
     up = Up(tmp_path, name="early", client_port={"port": 0})
     try:

@@ -1,6 +1,6 @@
 """Tests the map in Chromium against real clusters: correctness during scaling, a killed web server, the demo.
 
-KITTIWAKE_CHANGES=100 pytest -s tests/live/test_web.py      the full size, with the results in docs/benchmarks.md
+KITTIWAKE_CHANGES=100 pytest -s --slow tests/live/test_web.py   the full size, with the results in docs/benchmarks.md
 """
 
 import asyncio
@@ -37,6 +37,7 @@ ANSWERED = """() => {
 NOTE_FIRST_PICTURE = """new MutationObserver(() => {
   if (document.querySelector(".pin .disc")) window.firstPictureMs ??= performance.now();
 }).observe(document, { subtree: true, childList: true })"""
+ROOF = {"station": "roof"} | ({"lat": 40.4, "lon": -3.7} if MADRID.is_dir() else {"lat": 41.4, "lon": 2.3})
 SLOW_PHONE = {"offline": False, "latency": 150, "downloadThroughput": 200_000, "uploadThroughput": 94_000}
 
 
@@ -165,32 +166,36 @@ async def first_view(browser, url, *, slow):
 
 
 def test_a_killed_web_process_is_started_again_and_the_open_page_goes_on(up):
-    roof = (
-        {"station": "roof", "lat": 40.4, "lon": -3.7}
-        if MADRID.is_dir()
-        else {"station": "roof", "lat": 41.4, "lon": 2.3}
-    )
-
     async def scenario():
         async with connect(up.endpoints[0]) as publisher, chromium() as browser:
-            await publisher.publish({**roof, "no2": 771}, valid_for=900)
+            await publisher.publish({**ROOF, "no2": 771}, valid_for=900)
             async with opened(browser, url_of(up)) as page:
                 await expect(page.locator(".pill").first).to_have_text("771")
                 os.kill(web_pid(up.process), signal.SIGKILL)
-                await publisher.publish({**roof, "no2": 772}, valid_for=900)
+                await publisher.publish({**ROOF, "no2": 772}, valid_for=900)
                 await expect(page.locator(".pill").first).to_have_text("772")
-            for slow in (False, True):
-                print(f"\nfirst view (ms, bytes), {slow=}:", await first_view(browser, url_of(up), slow=slow))
 
     asyncio.run(scenario())
     assert "the web process has ended (signal 9) and is started again" in up.stderr
 
 
-def test_the_benchmark_of_viewers_runs_and_a_hung_web_process_stops_neither_publishers_nor_the_end(up):
-    pid = web_pid(up.process)
-    figures = asyncio.run(viewers.measure(up.endpoints[0], url_of(up), pid, viewers=20, seconds=0.4))
+@pytest.mark.slow
+def test_the_first_view_and_many_viewers_are_measured(up):
+    async def scenario():
+        async with connect(up.endpoints[0]) as publisher, chromium() as browser:
+            await publisher.publish({**ROOF, "no2": 770}, valid_for=900)
+            for slow in (False, True):
+                print(f"\nfirst view (ms, bytes), {slow=}:", await first_view(browser, url_of(up), slow=slow))
+
+    asyncio.run(scenario())
+    figures = asyncio.run(viewers.measure(up.endpoints[0], url_of(up), web_pid(up.process), viewers=20, seconds=0.4))
     assert figures["full, viewers"]["disconnected"] == 0
     assert figures["full, web hung"]["publications_per_s"] > 0
+
+
+@pytest.mark.slow
+def test_a_hung_web_process_does_not_keep_the_cluster_from_stopping(up):
+    pid = web_pid(up.process)
     os.kill(pid, signal.SIGSTOP)
     assert up.stop(signal.SIGINT) == 0
     assert not lives(pid)
