@@ -182,7 +182,7 @@ class StoreOutput:
                 with self._adopted(slot, rank, retry, TidySettings()) as (writer, store):
                     try:
                         writer.seal_all(store.keep_alive)
-                        writer.tidying.finish()
+                        writer.tidying.finish(store.keep_alive)
                     finally:
                         rows += writer.sealed_rows
                         writer.close()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -97,19 +97,23 @@ class Tidying:
         self._log.publish()
         return worked
 
-    def finish(self) -> None:
+    def finish(self, keep_alive: Callable[[], None] = lambda: None) -> None:
         """Delete this slot's unlisted files without a grace period, before the writer stops.
 
         The slot may never get another writer, and plain Parquet readers would count the files' rows twice. Kittiwake's
         own readers find the rows in the merged segment. Raises OSError or OutputError.
+
+        Args:
+            keep_alive: Called between the requests to the disk, which can add up to many seconds on object storage.
         """
         self._log.publish()
-        self._sweep(math.inf)
+        self._sweep(math.inf, keep_alive)
         if self._going:
             # A commit that failed may have reached the manifest's file. Its segment is left to the next writer.
             listed = read_newest(self._log.disk, self._log.slot).segments
             for _, path in self._going:
                 if path not in listed:
+                    keep_alive()
                     self._log.disk.remove(path)
             self._going = deque(one for one in self._going if one[1] in listed)
 
@@ -126,7 +130,7 @@ class Tidying:
     def _delete_later(self, paths: list[str], now_s: float) -> None:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
 
-    def _sweep(self, now_s: float) -> None:
+    def _sweep(self, now_s: float, keep_alive: Callable[[], None] = lambda: None) -> None:
         """Schedule the deletion of orphaned segment files.
 
         An orphan is a file of this writer or an earlier one that the manifest does not list. Files of later writers
@@ -136,6 +140,7 @@ class Tidying:
         mine = f"{self._log.slot:05d}-"
         for folder in self._log.disk.names(""):
             if folder.startswith("date="):
+                keep_alive()
                 names = self._log.disk.names(folder)
                 left = [f"{folder}/{name}" for name in names if name.removeprefix("_").startswith(mine)]
                 orphans = [path for path in left if path not in known and term_of(path) <= self._log.term]

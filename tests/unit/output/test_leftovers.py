@@ -46,6 +46,14 @@ def crash_after_compaction(disk: LocalDisk) -> None:
     assert plain_rows(disk) == 2 * MERGE_COUNT
 
 
+def test_a_finishing_writer_keeps_its_slot_alive_between_requests(disk: LocalDisk) -> None:
+    writer, beats = SlotWriter(disk, disk, 1, Claim("run", 1)), []
+    writer.tidying.step(time.time())
+    writer.tidying.finish(lambda: beats.append(plain_rows(disk)))
+    writer.close()
+    assert beats == [2 * MERGE_COUNT, *range(2 * MERGE_COUNT, MERGE_COUNT, -1)]
+
+
 @pytest.mark.parametrize("is_retired", [False, True])
 def test_an_exit_point_deletes_replaced_segments_before_it_ends(
     disk: LocalDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_retired: bool
