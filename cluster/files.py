@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 import errno
+import glob
 import os
+import time
+from contextlib import suppress
 from pathlib import Path
+
+DRAFT_S = 3600
+"""The age after which a temporary file must be the leftover of a killed process."""
 
 
 def replace_file(
@@ -31,7 +37,16 @@ def replace_file(
         draft.unlink(missing_ok=True)
         raise
     if durable:
+        _delete_old_drafts(path)
         sync_folder(path.parent)
+
+
+def _delete_old_drafts(path: Path) -> None:
+    """Delete what killed writers of this file have left, which may hold secrets that were since revoked."""
+    for draft in path.parent.glob(f".{glob.escape(path.name)}.*.new"):
+        with suppress(OSError):  # another writer may have deleted or renamed it
+            if time.time() - draft.stat().st_mtime > DRAFT_S:
+                draft.unlink()
 
 
 def sync_folder(folder: Path) -> None:

@@ -70,6 +70,14 @@ def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch):
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"file": b"old"}
 
 
+def test_the_draft_of_a_killed_writer_is_deleted_and_a_current_one_is_kept(tmp_path):
+    for name in (".file.old.new", ".file.current.new"):
+        (tmp_path / name).touch()
+    os.utime(tmp_path / ".file.old.new", (0, 0))
+    replace_file(tmp_path / "file", b"new")
+    assert sorted(os.listdir(tmp_path)) == [".file.current.new", "file"]
+
+
 def test_a_file_system_that_cannot_sync_folders_is_usable(tmp_path, monkeypatch):
     def sync_only_files(descriptor):
         if stat.S_ISDIR(os.fstat(descriptor).st_mode):
