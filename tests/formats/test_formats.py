@@ -114,28 +114,31 @@ OPEN_IN_A_RELEASE = """
 import sys
 from pathlib import Path
 if Path("actors/storage").exists():
-    from actors.storage import database, store
+    from actors.storage import database, session_store, store
 else:
-    from actors import database, store
-try:
-    (getattr(store, "CoordinatorStore", None) or store.Store)(Path(sys.argv[1]))
-except database.StoreError as error:
-    print(error)
+    from actors import database, session_store, store
+CoordinatorStore = getattr(store, "CoordinatorStore", None) or store.Store
+for opens, path in ((CoordinatorStore, sys.argv[1]), (lambda one: session_store.SessionStore(one, None), sys.argv[2])):
+    try:
+        opens(Path(path))
+    except database.StoreError as error:
+        print(error)
 """
 
 
 @needs_releases
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_released_version_refuses_current_files(tmp_path, release):
-    """Every release opens the coordinator's database first."""
     archive = subprocess.run(["git", "archive", release, "actors", "cluster"], cwd=ROOT, capture_output=True)
     if archive.returncode:
         pytest.skip(f"commit {release} is not in this checkout: clone the whole history")
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive.stdout, check=True)
-    path = schemas.create_databases(tmp_path / "data")[0]
-    before = path.read_bytes()
+    paths = schemas.create_databases(tmp_path / "data")[:2]
+    refused = paths[:1] if release == "bed5258" else paths  # the sessions' format has not changed since that release
+    before = [path.read_bytes() for path in refused]
     done = subprocess.run(
-        [sys.executable, "-c", OPEN_IN_A_RELEASE, path], cwd=tmp_path, capture_output=True, text=True, check=True
+        [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths], cwd=tmp_path, capture_output=True, text=True, check=True
     )
-    assert done.stdout.startswith(f"{path}: format {store.FORMAT}")
-    assert path.read_bytes() == before
+    for path, line in zip(refused, done.stdout.splitlines(), strict=True):
+        assert line.startswith(f"{path}: format {user_version(path)}")
+    assert [path.read_bytes() for path in refused] == before

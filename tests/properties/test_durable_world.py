@@ -520,7 +520,7 @@ def machine_of(world: World, peer: Peer) -> ConnectionPoint:
     return machine
 
 
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.parametrize("seed", [*range(16), 52, 102, 315, 10693])
 def test_a_random_history(seed: int) -> None:
     World(seed).run()
 
