@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from actors.startup.run_files import forget_run_file, running
 from bench.common.process import free_ports
 from tests.live.processes import Up
 from tests.live.ray_nodes import ray_cluster
@@ -28,6 +29,14 @@ def raylets() -> Iterator[Any]:
     """A Ray cluster of three nodes, shared by a module. A test that shuts Ray down needs its own `ray_cluster`."""
     with ray_cluster(head_cpus=1, workers=2) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _unlisted() -> Iterator[None]:
+    """Unlist detached clusters. One that another machine has stopped stays listed, and a later command would use it."""
+    yield
+    for one in running():
+        forget_run_file(one.config)
 
 
 @pytest.fixture(scope="session")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import socket
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from bench.common.servers import find_program, serving
+from bench.common.servers import find_program, serving, unused_port
 from cluster.config import ClientPort, Config, Layers, MqttSettings
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.users.document import UsersDocument, encode
@@ -25,8 +24,7 @@ MACHINES = ("127.0.0.11", "127.0.0.12", "127.0.0.13")
 
 
 def unused_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as held:
-        return [held.enter_context(socket.create_server((LOOPBACK, 0))).getsockname()[1] for _ in range(count)]
+    return [unused_port() for _ in range(count)]
 
 
 async def until(condition: Callable[[], object]) -> None:
