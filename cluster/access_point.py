@@ -106,6 +106,7 @@ class AccessPoint:
         self._leaving = False
         self._since = 0  # the epoch of the last Recover, or of the first view
         self._awaiting_renew: set[int] = set()  # connection points that have not sent Renew since the last Recover
+        self._seen: set[int] = set()  # the connection points of all views so far, including those that have left
         self._linked: set[int] = set()  # connection points whose lane is connected
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -154,6 +155,7 @@ class AccessPoint:
                     self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
             case Install(epoch):
                 self._view = view_of(message)
+                self._seen.update(self._view.connection_points)
                 self._since = epoch
             case Prepare():
                 self._prepare(view_of(message))
@@ -323,6 +325,9 @@ class AccessPoint:
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
         self._next = view
+        self._seen.update(view.connection_points)
+        # A new connection point sends no Renew, even if it takes the slot of one that left before a recovery.
+        self._awaiting_renew -= set(view.connection_points) - set(self._view.connection_points)
         # A new access point can get traffic before Begin, so it starts as marked. No matcher expects its Mark.
         self._marked = self._slot not in self._view.access_points
         self._switched = self._park = False
@@ -412,7 +417,10 @@ class AccessPoint:
         self._since = view.epoch
         self._next = self._gathered_view = None
         self._marked = self._switched = self._park = self._leaving = False
-        self._awaiting_renew = set(view.connection_points)
+        # A connection point that has left can still have publications in its lane. Their publishers have sent them
+        # again elsewhere, and the recovery discards the state by which the exit points would detect the duplicates.
+        self._seen.update(view.connection_points)
+        self._awaiting_renew = set(self._seen)
         self._awaited = set()
         self._gathered, self._gathered_count = [], 0
         self._exit_sequences.clear()

@@ -95,6 +95,19 @@ class Access:
         ]
 
 
+def test_a_connection_point_that_left_before_a_recovery_is_ignored_until_its_slot_is_used_again() -> None:
+    access = Access()
+    alone = view(2, connection_points=(0,), matchers=(0, 1))
+    for message in (prepare(alone), Commit(2), Retire(2)):
+        access.tell(COORDINATOR_PEER, message)
+    assert [name for _, name, _ in access.published(CP1)] == ["p1"]
+    access.machine.handle(recover(at(3, alone)))
+    access.tell(CP0, Renew(3))
+    assert [name for _, name, _ in access.published(CP0, CP1)] == ["p0"]
+    access.tell(COORDINATOR_PEER, prepare(at(4, access.view)))
+    assert [name for _, name, _ in access.published(CP1)] == ["p1"]
+
+
 def test_an_access_point_takes_nothing_of_a_connection_point_until_it_says_renew() -> None:
     bench = Access()
     assert bench.published(CP0) == [(1, "p0", 1)]
