@@ -283,6 +283,13 @@ class Listeners:
             one.protocol.leave(end_session=True)
             one.write()
 
+    def _awaits_silence(self) -> bool:
+        assembly = self.world.assembly
+        tables = (assembly.roles[peer].machine.parts.table for peer in assembly.connection_points())
+        folds = (one.fold for table in tables for session in table.sessions.values() for one in session.folds.values())
+        rows = (row for fold in folds if fold is not None and fold.query.rule == "silent" for row in fold.rows.values())
+        return not all(row.is_silent for row in rows)
+
     def check_rest(self) -> None:
         """Check the listeners' results once everything is delivered and due. Raises Violation."""
         if not self.present:
@@ -294,6 +301,15 @@ class Listeners:
         )
         until_ms = self.world.now_ms + (self.world.plan.config.folding.grace_ms or 0) + outages_us // 1000 + QUIET_MS
         self.world.settle("all is due", lambda: self.settle() and self.world.now_ms >= until_ms)
+        # A rule's outage may begin up to 5 s before the crash, which postpones `silent` and extends its grace.
+        latest_ms = until_ms + 2 * 5000 * max((len(log.pauses) for log in self.logs.all.values()), default=0)
+        if self._awaits_silence():
+            self.world.settle(
+                "silence is due",
+                lambda: self.settle() and (not self._awaits_silence() or self.world.now_ms >= latest_ms),
+            )
+            quiet_ms = self.world.now_ms + QUIET_MS
+            self.world.settle("silence is reported", lambda: self.settle() and self.world.now_ms >= quiet_ms)
         for one in self.present:
             self._check_present(one)
         self.logs.check(valid=self.world.plan.validity > 0)
