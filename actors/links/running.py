@@ -21,7 +21,9 @@ from actors.uplink.connection import uptime_us
 from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
+from cluster.health import faults_of
 from cluster.links.directions import Direction, Link, LinkOptions
+from cluster.metrics.health import health_series
 from cluster.metrics.series import Series
 from cluster.mqtt.payloads import PayloadReader
 from cluster.uplink.metrics import uplink_series
@@ -69,7 +71,8 @@ class RunningLink:
         return UplinkReport(*names, self.forward.status(), back, self.rules.problems())
 
     def series(self) -> Iterator[Series]:
-        return uplink_series({"up": self.forward.status()} | ({"down": self.back.status()} if self.back else {}))
+        yield from health_series(faults_of(self.status().flows("link")))
+        yield from uplink_series({"up": self.forward.status()} | ({"down": self.back.status()} if self.back else {}))
 
     async def subscribed(self) -> None:
         """Wait until each source keeps readings for the link."""
@@ -122,6 +125,7 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
         if settings.options.back_topics:
             reverse = link.to_mqtt(is_back=True) if source.is_mqtt else from_mqtt(is_back=True)
             back = await start(INBOX_FILE, reverse, (destination, source), NoPrivacyRules())
+            up.opposite, back.opposite = back, up
         running = RunningLink(source, destination, directory, rules, up, back)
         await stack.enter_async_context(serving_uplink(directory, up, running.status))
         stack.callback(asyncio.create_task(rules.follow(compile_rules, up.set_privacy, report)).cancel)

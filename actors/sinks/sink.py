@@ -18,6 +18,7 @@ from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.config import Config
 from cluster.config.sinks import SESSION_PREFIX, SESSION_VARIABLE, Sink
+from cluster.coordinator.sinks import sink_signature
 from cluster.errors import ConfigError, KittiwakeError, RefusedError, SessionError
 from cluster.past import NOW, Past, split_past, with_past
 from cluster.users.names import INTERNAL_USER, prefix_of
@@ -72,6 +73,10 @@ class SinkRunner:
         self._text = subscription_text(settings, config)
         self.has_previous_filter = False
         """Whether the queue of an earlier filter is still being delivered."""
+        self._has_queue = False
+        """Whether the durable session has the configured subscription."""
+        self._failing = time.monotonic(), 0
+        """Since when the sink has been unable to start, and how many notifications it had finished by then."""
         self._retry_s = retry_s
         self._progress = Progress("starting" if settings.enabled else "disabled")
         self._consumer: Consumer | None = None
@@ -86,7 +91,13 @@ class SinkRunner:
         """Return the sink's row for `kittiwake sink list` and the metrics."""
         settings = self._settings
         facts = {"kind": settings.kind, "filter": settings.filter, "client_id": client_id_of(self._name, settings)}
-        return {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
+        row = {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
+        row |= {"signature": sink_signature(self._name, settings), "has_queue": self._has_queue}
+        if row["state"] in ("starting", "failed"):  # without a consumer, assume that notifications wait
+            row["stalled_s"] = time.monotonic() - self._failing[0]
+        if row.get("last_loss") is not None:
+            row["last_loss_s"] = max(0.0, time.time() - row["last_loss"])
+        return row
 
     async def run(self) -> None:
         """Run the sink until cancelled."""
@@ -101,8 +112,11 @@ class SinkRunner:
                     log.exception("sink %s has failed", self._name)
                 self._progress.record_failure(f"sink {self._name}", error)
                 self._progress.state = "failed"
-            if time.monotonic() - begun_s > RESTART_S_MAX:
+            finished = self._progress.delivered + self._progress.dead_letters
+            if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
                 delay_s = self._retry_s[0]
+            if has_lasted or finished != self._failing[1]:
+                self._failing = time.monotonic(), finished
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
 
@@ -127,6 +141,7 @@ class SinkRunner:
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
         held = [await client.take_up(number) for number in client.held]
         held = held or [await client.subscribe(self._text, policy=self._settings.policy)]
+        self._has_queue = any((one.filter, one.policy) == (self._text, self._settings.policy) for one in held)
         async with open_destination(self._name, self._settings, session) as destination:
             self._consumer = Consumer(f"sink {self._name}", client, destination, self._progress, self._retry_s)
             following = self._follow_filter(client, self._consumer, held)
@@ -160,6 +175,7 @@ class SinkRunner:
         if current is None:
             await consumer.catch_up()
             current = await client.subscribe(text, policy=policy)
+        self._has_queue = True
         for subscription in previous:
             await consumer.catch_up()
             await subscription.close()

@@ -137,7 +137,9 @@ class Parts:
         finished = self.finished_publishers = FinishedPublishers(
             clock, membership, out, publication_intake.outcomes, validity.store
         )
-        self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake, finished)
+        self.detached_publishers = DetachedPublishers(
+            clock, membership, table, sessions, publication_intake, finished, config.client_limits.attributes
+        )
         if config.valid.forwarded:
             validity.report_withdrawal = self.detached_publishers.report_withdrawal
         mqtt_sessions = self.mqtt_sessions = MqttSessions(

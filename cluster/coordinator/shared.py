@@ -34,6 +34,8 @@ class SharedState:
         self.ledger = Ledger()
         self.users_failed = ""
         """The error from reading the users file, or ""."""
+        self.holds_publishers = False
+        """Whether publishers wait for the receivers of a starting cluster (`start_gate.py`)."""
         self.now_ms = 0
         """The time of the last clock tick; 0 before the first."""
         self.out: list[Instruction] = []

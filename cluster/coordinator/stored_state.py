@@ -64,6 +64,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """Since when the cluster has run with `output.all`, or None if it does not."""
     reload: Reload | None = None
     """The changes to the configuration since the cluster started. Cleared on a cold start."""
+    sink_queues: dict[str, str] = {}
+    """The client id of each sink that has subscribed, by `sink_signature`."""
 
     def note_output(self, path: str | None, now_us: int) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

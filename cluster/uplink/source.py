@@ -7,7 +7,7 @@ A notification that is delivered again is recognised by that position.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from cluster.errors import FilterError
@@ -22,6 +22,11 @@ from cluster.wire.retention import WITHDRAWALS_FILTER
 
 WANTED, SCOPE, WITHDRAWALS, FIRST_FIXED = range(4)
 """The numbers of the subscriptions: what the destination wants, the whole scope, withdrawn keys, and fixed filters."""
+AGAIN = 1 << 19
+"""Is added to a subscription's number for its twin, which is opened only to get the retained values again.
+
+Reopening the subscription itself would discard what the session has queued for it.
+"""
 WINDOW = 1024
 """The most readings that wait in memory to be stored."""
 SESSION_S = 30 * 86_400
@@ -94,6 +99,18 @@ class SubscribingSource(ProtocolClient, Source):
             if self.is_open:
                 self._request(WANTED, subscription)
 
+    def request_retained(self) -> None:
+        self.owes_retained = True
+        if self.is_open:
+            self._open_twins(self._desired)
+
+    def _open_twins(self, held: Collection[int]) -> None:
+        for number, subscription in self._desired.items():
+            if subscription is not None and number in held and number not in (WANTED, WITHDRAWALS):
+                self._request(AGAIN + number, None)
+                self._request(AGAIN + number, subscription._replace(wakes=False))
+        self.owes_retained &= bool(self._pending)
+
     def stored(self) -> None:
         self.arrivals.clear()
         if self._received > self._consumed:
@@ -150,6 +167,7 @@ class SubscribingSource(ProtocolClient, Source):
                 self._refusals[number] = f"a subscription was refused: {frame.reason}"
             self.problem = "; ".join(self._refusals.values())
             self.is_subscribed = self.is_subscribed or not self._pending
+            self.owes_retained &= bool(self._pending)
         elif isinstance(frame, frames.Dropped) and frame.reason != "closed":
             self.lost += frame.notifications
         elif isinstance(frame, frames.Bye) and (limit := _EXPIRY_LIMIT.fullmatch(frame.reason)):
@@ -159,11 +177,23 @@ class SubscribingSource(ProtocolClient, Source):
         if not welcome.resumed or welcome.session != self.mark[0]:
             self.sessions_lost += self.mark != (0, 0)
             self.mark = (welcome.session, 0)
-        for number in columns.unpack(UINT32, welcome.held):
-            if number != WANTED and number not in self._desired:
+        if welcome.resumed and welcome.positions is not None:
+            # A restored outbox is behind the session and has missed values. A restored broker is behind the mark, and
+            # gives its positions to other readings.
+            settled, sent = welcome.positions
+            self.owes_retained |= min(settled, sent) > self.mark[1]
+            self.mark = (welcome.session, min(max(self.mark[1], settled), sent))
+        held = columns.unpack(UINT32, welcome.held)
+        for number in held:
+            if number >= AGAIN:  # it may still be delivering retained values
+                twin = self._desired.get(number - AGAIN)
+                self._request(number, twin and twin._replace(wakes=False))
+            elif number != WANTED and number not in self._desired:
                 self._request(number, None)
         for number, subscription in sorted(self._desired.items(), reverse=True):
             self._request(number, subscription)
+        if self.owes_retained:
+            self._open_twins(held)
         self.is_subscribed = self.is_subscribed or not self._pending
 
     def _take(self, frame: frames.Notify) -> None:
@@ -187,7 +217,8 @@ class SubscribingSource(ProtocolClient, Source):
                 taken = position
                 if not is_unasked:
                     publisher, instance, time_us = frame.runs[run]
-                    self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us))
+                    is_replay = bool(flags & frames.GIVEN)
+                    self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us, is_replay))
         self.mark = (session, taken)
 
 

@@ -6,6 +6,9 @@ valid content, so every reader removes it, including released SDKs.
 
 The withdrawal of a key becomes a publication from WITHDRAWALS. As with a condition's results, only the subscriptions
 that name the attribute `condition` receive it.
+
+Neither that notice nor an empty MQTT message has the attributes that a role or a filter tests. So each removed
+publication also becomes a publication from REMOVALS, with its attributes, for the users who could receive it.
 """
 
 from __future__ import annotations
@@ -20,7 +23,9 @@ from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX
 
 WITHDRAWN: Final = "$withdrawn"
 WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN
-WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
+REMOVED: Final = "$removed"
+REMOVALS: Final = PUBLISHER_PREFIX + REMOVED
+WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} in ("{REMOVED}", "{WITHDRAWN}")'
 WITHDRAWN_BY: Final = "client"
 _MARK: Final = "\r"
 
@@ -58,3 +63,26 @@ def withdrawal_notice(key: str, client_id: str) -> bytes:
     """Return the publication that reports that a client has withdrawn a key."""
     mark = f"{PER_SEPARATOR}{_MARK}0 {key.encode().hex()}"
     return _encode({CONTENT: mark, NAME_ATTRIBUTE: WITHDRAWN, WITHDRAWN_BY: client_id})
+
+
+def removal_notice(key: str, origin: tuple[str, int, int], publication: bytes, attributes_max: int) -> bytes | None:
+    """Return the publication that reports a removal, or None if it cannot have all the removed one's attributes."""
+    try:
+        attributes = {name: value for name, value in _decode(publication).items() if not name.startswith(CONTENT)}
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+    if NAME_ATTRIBUTE in attributes or len(attributes) + 2 > attributes_max:
+        return None
+    mark = f"{PER_SEPARATOR}{_MARK}{_encode((key, *origin)).hex()}"
+    return _encode({CONTENT: mark, NAME_ATTRIBUTE: REMOVED, **attributes})
+
+
+def removed_attributes(notice: bytes) -> bytes:
+    """Return the encoded attributes of the publication whose removal a notice reports."""
+    return _encode({name: value for name, value in _decode(notice).items() if name not in (CONTENT, NAME_ATTRIBUTE)})
+
+
+def removal_of(attributes: Mapping[str, Any]) -> tuple[str, str, int, int]:
+    """Return the key, publisher, instance and sequence number of the publication whose removal a notice reports."""
+    mark = bytes.fromhex(attributes[CONTENT].rpartition(_MARK)[2])
+    return msgspec.msgpack.decode(mark, type=tuple[str, str, int, int])

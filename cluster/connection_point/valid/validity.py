@@ -146,8 +146,8 @@ class Validity:
         """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
-        self.report_withdrawal: Callable[[str, str, Callable[[], None]], None] | None = None
-        """With `valid.forwarded`, publishes that a key was withdrawn by a client, and calls its last argument."""
+        self.report_withdrawal: Callable[[str, str, KeyHolder | None, Callable[[], None]], None] | None = None
+        """With `valid.forwarded`, `DetachedPublishers.report_withdrawal`."""
         self.warning = ""
         """A line for the operator's log. The consumer clears it."""
         self._next_warning_ms = 0
@@ -384,10 +384,12 @@ class Validity:
         The reply for the client, whose id is `by`, is then added to `withdrawn`.
         """
         answer: Done | Refused = Done(request)
+        report, removed = self.report_withdrawal if by else None, []
 
         def check(holder: KeyHolder) -> bool:
             nonlocal answer
-            answer = Done(request, has_deleted=is_mqtt)  # `deny` replaces this reply
+            answer = Done(request, has_deleted=is_mqtt and permits is not None)  # `deny` replaces this reply
+            removed.append(holder)
             return permits is None or permits(holder)
 
         def deny(_: int, reason: str) -> None:
@@ -396,12 +398,12 @@ class Validity:
 
         def done() -> None:
             reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
-            if self.report_withdrawal is None or is_mqtt or not by or isinstance(answer, Refused):
+            if report is None or isinstance(answer, Refused):
                 reply()
             else:
-                self.report_withdrawal(key, by, reply)
+                report(key, "" if is_mqtt else by, max(removed, key=lambda one: one.version, default=None), reply)
 
-        self.replacing.claim({key: NOBODY}, permits=permits and check, deny=deny, done=done)
+        self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
 
     def _begin(
         self,

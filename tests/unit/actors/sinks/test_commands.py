@@ -72,7 +72,7 @@ def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
                 listed = await kittiwake("sink", "list", code=1)
                 assert "missing.url: No such file" in listed
                 assert "s3cret" not in listed
-                assert "sink broken has failed" in await kittiwake("status")
+                assert "sink broken has failed" in await kittiwake("status", code=1)
                 series = {(one.metric.name, *one.labels): one.value for one in reports.series()}
                 assert series["kittiwake_sink_notifications_total", "chat", "dead_letter"] == 1
                 assert (series["kittiwake_sink_up", "chat"], series["kittiwake_sink_up", "broken"]) == (1, 0)

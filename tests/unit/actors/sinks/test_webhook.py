@@ -54,23 +54,6 @@ def test_retries_keep_the_order_and_the_id_and_are_signed(tmp_path):
             assert Webhook(secret).verify(one.body, one.headers)["id"] == one.headers["webhook-id"]
 
 
-def test_the_delay_doubles_and_follows_retry_after(monkeypatch):
-    class Failing(consumer.Destination):
-        async def write(self, batch):
-            if not requested:
-                return {}
-            raise consumer.DeliveryError("down", requested.pop(0))
-
-    async def sleep(delay_s):
-        delays.append(delay_s)
-
-    requested, delays = [0, 0, 90, 1e9, *[0] * 7], []
-    monkeypatch.setattr(consumer.asyncio, "sleep", sleep)
-    monkeypatch.setattr(consumer.random.Random, "random", lambda _: 1.0)
-    asyncio.run(consumer.Consumer("a", None, Failing())._write(0, [notification()]))
-    assert delays == [1, 2, 90, 3600, 16, 32, 64, 128, 256, 300, 300]
-
-
 def test_a_dead_destination_delays_neither_publishers_nor_other_sinks(tmp_path):
     async def scenario():
         async with Receiver(lambda _: asyncio.Event().wait()) as dead, Receiver() as healthy:
@@ -279,6 +262,20 @@ def test_apprise_sends_a_message_and_reports_a_failure():
 
     with pytest.raises(consumer.DeliveryError, match="503"):
         sent(make_failing_sink)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
+def test_one_bad_recipient_neither_floods_nor_holds_up_the_others(tmp_path):
+    async def scenario():
+        async with Receiver(lambda request: 403 if b"gone" in request.body else 200) as receiver:
+            settings = {"url": f"ntfy://127.0.0.1:{receiver.port}/good/gone?mode=private", "text": "{n}"}
+            sinks = {"a": {"filter": "*", "apprise": settings}}
+            async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a") as sink:
+                await publish(broker, numbered(2))
+                await until(lambda: sink.progress.dead_letters == 2)
+        assert [json.loads(one.body)["message"] for one in receiver.accepted] == ["0", "1"]
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(

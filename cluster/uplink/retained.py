@@ -1,0 +1,101 @@
+"""Requests the retained values again when an end has lost them, and skips those that have already crossed.
+
+    what has lost its state   how it shows
+    the outbox                it is new, or the source's session is ahead of it (`source.py`)
+    a Kittiwake destination   it has another cluster id, or has lost the session of the opposite direction
+    an MQTT destination       it has lost the link's session
+
+The need is stored until the source has confirmed the request, so a crash in between loses nothing. The outbox also has
+a fingerprint of the last value that it has taken under each key. An unchanged value is therefore no new reading, until
+the destination's loss deletes the fingerprints.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import blake2b
+
+import msgspec
+
+from cluster.uplink.ends import Arrival, Destination, Source
+from cluster.uplink.forms import TOPIC, Route
+from cluster.uplink.reading import Reading
+from cluster.uplink.store import TAKEN_PREFIX, Store
+from cluster.wire.frames import UNTIL_UNPUBLISHED
+
+_RECORD = "destination"
+_LIVE = "live "
+"""Marks the fingerprint of a message that has crossed without being retained."""
+_LIVE_US = 30 * 86_400 * 1_000_000
+
+
+class RetainedValues:
+    """Follows what the destination retains. `follow` and `readings` need a transaction."""
+
+    def __init__(self, store: Store, route: Route, source: Source, destination: Destination) -> None:
+        self._store, self._route, self._source, self._destination = store, route, source, destination
+        saved = store.load(_RECORD)
+        self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])
+        """The destination's id, or "" before the first login, and whether the source must deliver the values again."""
+        self._known, source.owes_retained = self._record = self._saved or ("", store.load("state") is None)
+        self._is_lost = False
+        self._new_id = ""
+        """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
+
+    def lose(self, cluster: str) -> None:
+        """Record that the destination, which now has this id or an unknown one, has lost its retained values."""
+        is_rebuilt = bool(cluster) and (cluster != self._known or cluster == self._new_id)  # which `follow` handles
+        self._is_lost, self._new_id = self._is_lost or not is_rebuilt, ""
+
+    def follow(self) -> None:
+        destination = self._destination
+        peer = (destination.cluster or "mqtt") if destination.is_open else self._known
+        if self._known and (peer != self._known or destination.has_lost_session):
+            self._is_lost, self._new_id = True, peer
+        if self._is_lost:
+            self._store.delete_fingerprints()
+        self._record = peer, self._is_lost or self._source.owes_retained
+        if self._record != self._saved:
+            self._store.save(_RECORD, msgspec.msgpack.encode(self._record))
+
+    def committed(self) -> None:
+        """Act on `follow`, whose transaction is on disk."""
+        self._saved, self._known = self._record, self._record[0]
+        if self._is_lost:
+            self._source.request_retained()
+        self._is_lost = self._destination.has_lost_session = False
+
+    def readings(self, running_us: int) -> Iterator[Reading]:
+        """Yield those of the source's arrivals that are to be stored."""
+        incoming, hides_retained = self._route.incoming, self._source.hides_retained
+        for arrival in self._source.arrivals:
+            reading = incoming(arrival)
+            if reading and (not (reading.key or hides_retained) or self._is_new(arrival, reading, running_us)):
+                yield reading
+
+    def _is_new(self, arrival: Arrival, reading: Reading, running_us: int) -> bool:
+        key = TAKEN_PREFIX + (reading.key or reading.attributes[TOPIC])
+        former = self._store.retained(key)
+        if reading.is_withdrawal:
+            # The notice of a removal may be overtaken by the key's next value, which must stay.
+            if reading.is_notice and reading.sequence and not (former or "").startswith(self._identity(reading)):
+                return False
+            self._store.pop_retained(key)
+            return True
+        # A restored broker may give a number out again, but hardly in the same microsecond.
+        fingerprint = f"{self._identity(reading)} {reading.time_us if reading.sequence else ''}"
+        if reading.key:
+            until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
+            is_known = former in (fingerprint, _LIVE + fingerprint)
+            if is_known and (arrival.is_replay or reading.sequence):
+                return False
+            self._store.set_retained(key, fingerprint, until_us)
+        elif former is None or former.startswith(_LIVE):  # otherwise the next replay must replace the retained value
+            self._store.set_retained(key, _LIVE + fingerprint, running_us + _LIVE_US)
+        return True
+
+    def _identity(self, reading: Reading) -> str:
+        """Identify a publication by its number, or an MQTT broker's message, which has none, by its payload."""
+        payload = b"" if reading.sequence or reading.content is None else reading.content.payload
+        identity = reading.publisher, reading.instance, reading.sequence, self._route.prefix, self._route.removed_prefix
+        return blake2b(repr(identity).encode() + payload, digest_size=12).hexdigest()
