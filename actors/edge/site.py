@@ -15,13 +15,13 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from actors.commands.admin_client import admin_of
+from actors.connecting import local_connector
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.edge.settings import EdgeSettings
 from actors.startup.run_files import read_run_file
 from actors.uplink.connection import Dialer
 from actors.uplink.gateway import OUTBOX_FILE, Gateway, running_gateway, topic_prefix
-from actors.web.connecting import local_connector
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.coordinator.start_gate import SINKS, UPLINK
