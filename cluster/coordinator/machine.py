@@ -118,7 +118,7 @@ class Coordinator:
         history: The operations that previous incarnations persisted.
         cold: Whether the whole cluster was stopped, so that no slice is running.
         awaits_users: Whether to refuse clients until an operator request supplies the user list.
-        awaited: The receivers that the launcher runs (`start_gate.py`). With None, publishers wait for nothing.
+        awaited: The receivers that the launcher runs (`start_gate.py`). None at a takeover.
     """
 
     def __init__(
@@ -136,7 +136,7 @@ class Coordinator:
         if awaits_users:
             shared.stored.users = None
         if cold:
-            shared.stored.reload = None
+            shared.stored.reload = shared.stored.awaited = None
         placement = self._placement = Placement(shared, config)
         roster = self._roster = Roster(shared, placement)
         queries = self._queries = Queries()

@@ -34,8 +34,6 @@ class SharedState:
         self.ledger = Ledger()
         self.users_failed = ""
         """The error from reading the users file, or ""."""
-        self.holds_publishers = False
-        """Whether publishers wait for the receivers of a starting cluster (`start_gate.py`)."""
         self.now_ms = 0
         """The time of the last clock tick; 0 before the first."""
         self.out: list[Instruction] = []
@@ -69,6 +67,11 @@ class SharedState:
         if silence_ms is None:
             return self.now_ms - record.heard_ms > self.lost_ms
         return silence_ms > self.lost_ms or self.machines.is_silent(record.node)
+
+    @property
+    def holds_publishers(self) -> bool:
+        """Whether publishers wait for the receivers of a starting cluster (`start_gate.py`)."""
+        return self.stored.awaited is not None
 
     def persist(self, operation: Operation | None = None) -> None:
         """Persist the coordinator's state, and optionally a scaling operation, before any later instruction runs."""

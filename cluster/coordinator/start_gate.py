@@ -24,7 +24,8 @@ from cluster.wire.results import PUBLISHER_PREFIX
 
 SINKS, UPLINK = "sinks", "uplink"
 """The receivers that run outside the cluster's own processes."""
-HOLD_MS = 60_000
+HOLD_MS = 300_000
+"""Long enough for the slowest board to load its sinks, so that only a broken receiver is given up."""
 FAILURES_MAX = 3
 """The failed attempts after which publishers no longer wait for a sink."""
 
@@ -33,7 +34,7 @@ class StartGate:
     """Decides when `SharedState.holds_publishers` ends. It never begins again.
 
     Args:
-        awaited: Which of SINKS and UPLINK the launcher runs, or None if the cluster is already serving.
+        awaited: Which of SINKS and UPLINK the launcher runs, or None to continue a predecessor's start, if any.
     """
 
     def __init__(
@@ -41,14 +42,16 @@ class StartGate:
     ) -> None:
         self._shared = shared
         self._sinks = sinks
-        self._awaits_sinks = awaited is not None and SINKS in awaited and bool(config.sinks)
-        self.awaits_uplink = awaited is not None and UPLINK in awaited
+        stored = shared.stored
+        if awaited is not None:
+            receivers = [one for one in awaited if one != SINKS or config.sinks]
+            stored.awaited = receivers if receivers or config.conditions or stored.conditions else None
+        self._awaits_sinks = SINKS in (stored.awaited or ())
+        self.awaits_uplink = UPLINK in (stored.awaited or ())
         self._begun_ms = 0
         self.missed: list[str] = []
         """The receivers that were not ready when the gate opened."""
         self.opened_ms = 0
-        has_conditions = awaited is not None and bool(config.conditions or shared.stored.conditions)
-        shared.holds_publishers = self._awaits_sinks or self.awaits_uplink or has_conditions
 
     def state(self) -> dict[str, Any]:
         """Return the receivers for which publishers wait, and those that the start did not wait for to the end."""
@@ -64,7 +67,8 @@ class StartGate:
         missing = self._missing()
         if any(missing.values()) and shared.now_ms - self._begun_ms < HOLD_MS:
             return
-        shared.holds_publishers, self.missed, self.opened_ms = False, list(missing), shared.now_ms
+        shared.stored.awaited, self.missed, self.opened_ms = None, list(missing), shared.now_ms
+        shared.persist()
         for peer, record in sorted(shared.records.items()):
             if record.accepts_clients and record.join is not None:
                 shared.out.append(Send(peer, AdmitPublishers()))
