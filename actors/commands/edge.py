@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
+from click.core import ParameterSource
 from msgspec.structs import replace
 
 from actors.commands.choosing import chosen_config, given_config
@@ -35,7 +36,10 @@ YOUNG_OBJECTS = 20_000
 max_cut_option = click.option(
     "--max-cut",
     type=DurationType(),
-    help="The longest outage that counts as healthy. Default: a minute while readings wait, otherwise an hour.",
+    default="1h",
+    show_default=True,
+    callback=lambda ctx, _, value: None if ctx.get_parameter_source("max_cut") is ParameterSource.DEFAULT else value,
+    help="The longest outage that counts as healthy. Unless this is given, waiting readings limit it to a minute.",
 )
 retry_option = click.option(
     "--retry", is_flag=True, help="Queue them again, for example after the user's role has been changed."

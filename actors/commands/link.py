@@ -184,7 +184,7 @@ async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
 def _directories(directory: str | None) -> list[Path]:
     """Return the given directory, or those of the links that run with their default directory or were killed."""
     from actors.edge.control import SOCKET_FILE
-    from actors.links.running import links_directory
+    from actors.links.health import links_directory
 
     found = [Path(directory)] if directory else sorted(one.parent for one in links_directory().glob(f"*/{SOCKET_FILE}"))
     if not found:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import shutil
 import sys
@@ -11,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 
 from actors.commands.choosing import chosen_config
 from actors.commands.operations import describe_drain, describe_operation, grid_words, has_copies, table
@@ -27,7 +25,7 @@ from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.folding.skips import REASONS
-from cluster.health import Fault, faults_in, faults_of, verdict_lines
+from cluster.health import faults_in, verdict_lines
 from cluster.quantities import duration_text
 
 ADDRESSES = 4
@@ -54,37 +52,25 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     kittiwake status
     kittiwake status --config mine.yaml --json
     """
+    from actors.links.health import with_link_faults
+
     config = chosen_config(config_path)
     path = file_of(config, config_path)
     if as_json:
-        document = run(lambda _: _read(config))
+        document = with_link_faults(run(lambda _: _read(config)))
         risks = loss_risks(config, document)
         document["file_differences"] = _differences(config, path)
-        faults = _verdict(document)
-        document["health"] = msgspec.to_builtins(faults)
         click.echo(json.dumps(document | {"machine_loss": {"is_safe": not risks, "risks": risks}}, indent=2))
     else:
         view = run(lambda _: _snapshot(config))
-        document = dict(view.status)
+        document = with_link_faults(view.status)
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
         for line in _differences(config, path):
             click.echo(line)
         if verbose:
             click.echo("\n" + describe(document))
-        click.echo("\n".join(verdict_lines(faults := _verdict(document))))
-    ctx.exit(1 if faults else 0)
-
-
-def _verdict(document: Mapping[str, Any]) -> list[Fault]:
-    """Return the coordinator's verdict, and that on the cluster's links which run here with the default directory."""
-    from actors.edge.control import SOCKET_FILE, uplink_report
-    from actors.links.running import links_directory
-
-    faults = faults_in(document)
-    for socket in sorted(links_directory().glob(f"{document.get('id')}-*/{SOCKET_FILE}")):
-        with contextlib.suppress(KittiwakeError):  # nothing says that it should still run
-            faults += faults_of(uplink_report(socket.parent).flows("link"))
-    return faults
+        click.echo("\n".join(verdict_lines(faults_in(document))))
+    ctx.exit(1 if document["health"] else 0)
 
 
 def _differences(config: Config, path: str | None) -> list[str]:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.links.brokers import Broker, broker_of, cluster_id
-from actors.startup.run_files import links
+from actors.links.health import links_directory
 from actors.uplink.connection import uptime_us
 from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
 from actors.uplink.running import RunningUplink, running_uplink
@@ -30,11 +30,6 @@ from cluster.uplink.metrics import uplink_series
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.reading import NoPrivacyRules, PrivacyRules
 from cluster.uplink.settings import BrokerSettings, OutboxSettings
-
-
-def links_directory() -> Path:
-    """Return the folder that holds the data directories of links by default."""
-    return links().with_name("links")
 
 
 @dataclass(frozen=True, slots=True)

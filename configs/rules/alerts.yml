@@ -2,7 +2,8 @@
 # Each rule's comment explains its threshold, and its description gives the remedy.
 # Severity `page` means that subscribers are affected, or soon will be. Severity `ticket` can wait for working hours.
 groups:
-  # These rules show the verdict of `kittiwake status`. The broker applies the thresholds.
+  # These rules show the verdict of `kittiwake status`. The broker applies the thresholds. The later groups
+  # watch single causes, also of gateways that are too old to report a verdict.
   - name: kittiwake-health
     rules:
       # The broker reports a stall only after a minute.
@@ -124,6 +125,35 @@ groups:
             Subscribers are too slow, and their policies drop notifications. The Clients dashboard shows the reasons.
             The reason `quota` means that durable sessions have exceeded their queue limits. Otherwise, find the slow
             clients in the console, and make them filter more, read faster or use the policy block.
+      # A dead letter is a notification that a client never acknowledged, so even one deserves attention.
+      - alert: KittiwakeDeadLetters
+        expr: sum by (cluster) (increase(kittiwake_dead_letters_total[15m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value | humanize }} notifications went into the dead-letter file in 15 minutes"
+          description: >-
+            A client with a durable session repeatedly receives these notifications without acknowledging them, probably
+            because it fails on their content, or a sink's destination has refused them. `kittiwake dead-letters list`
+            shows them, and `kittiwake dead-letters resend` delivers them again.
+      # Retries bridge a restart of the destination, which takes less than five minutes.
+      - alert: KittiwakeSinkDown
+        expr: kittiwake_sink_up == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The sink {{ $labels.sink }} has not been delivering for 5 minutes"
+          description: >-
+            `kittiwake sink list` shows the error. The sink's notifications are queued meanwhile. Without output.path,
+            the oldest are dropped once the queue is full.
+      # A sink is meant to deliver everything, so even one drop deserves attention.
+      - alert: KittiwakeSinkDrops
+        expr: increase(kittiwake_sink_notifications_total{outcome="dropped"}[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "The sink {{ $labels.sink }} has lost notifications"
+          description: >-
+            The sink fell further behind than its queue and the stored output reach. Set output.path, or raise
+            durable.queue_messages or the output's retention.
 
   - name: kittiwake-failures
     rules:
@@ -236,6 +266,18 @@ groups:
           description: >-
             The broker keeps using the last valid version of the users file, and cannot restart with the current
             version. `kittiwake status` shows the line and the error.
+      # A stopped condition raises no alarms, so one is enough to alert. The delay leaves time to finish editing users
+      # and roles.
+      - alert: KittiwakeConditionsStopped
+        expr: max by (cluster) (kittiwake_conditions_stopped) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} conditions have failed or are paused"
+          description: >-
+            Subscribers of these conditions receive no results. `kittiwake condition list` shows the reason. For a
+            paused condition, enable its definer or restore the role's define permission. For a failed condition,
+            simplify the rule or raise the exceeded limit, and define it again.
 
   - name: kittiwake-disk
     rules:
@@ -386,7 +428,7 @@ groups:
           description: >-
             The rule ignores the readings of new devices. Check that its `per` attribute identifies a device rather than
             a single reading, or raise the limits in the configuration's section `folding`.
-      # A sink that is down raises KittiwakeNotDelivering. The delay leaves time to catch up after an outage.
+      # A sink that is down has its own alert. The delay leaves time to catch up after an outage.
       - alert: KittiwakeSinkLags
         expr: kittiwake_sink_lag_seconds > 300 and kittiwake_sink_up == 1
         for: 15m
@@ -399,6 +441,16 @@ groups:
 
   - name: kittiwake-edges
     rules:
+      # The outbox bridges short outages, which are normal on a mobile network.
+      - alert: KittiwakeUplinkDown
+        expr: kittiwake_uplink_connected == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the uplink of {{ $labels.cluster }} ({{ $labels.direction }}) has been disconnected for 15 minutes"
+          description: >-
+            Readings wait in the outbox, and are sent when the connection returns. `kittiwake edge status` or `kittiwake
+            link status` shows the error, and when the outbox will be full.
       # The remaining fifth leaves some time before readings are dropped.
       - alert: KittiwakeOutboxNearlyFull
         expr: kittiwake_outbox_bytes / kittiwake_outbox_limit_bytes > 0.8
@@ -409,3 +461,22 @@ groups:
           description: >-
             A full outbox drops readings. Restore the connection to the destination, or raise outbox.bytes. If the
             uplink is connected, it is slower than the readings arrive.
+      # An uplink is meant to deliver every wanted reading. Drops of expired and unwanted readings are intended.
+      - alert: KittiwakeOutboxDrops
+        expr: increase(kittiwake_outbox_dropped_total{reason!~"expired|full_unwanted"}[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "the outbox of {{ $labels.cluster }} has lost readings ({{ $labels.reason }})"
+          description: >-
+            `kittiwake edge status` or `kittiwake link status` describes the last loss. For the reason `full`, raise
+            outbox.bytes, and for `age`, raise outbox.age.
+      # Neither problems nor refused readings go away without an operator. The delay leaves time to edit privacy rules.
+      - alert: KittiwakeUplinkNeedsAttention
+        expr: kittiwake_uplink_problems + kittiwake_outbox_refused_readings > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the uplink of {{ $labels.cluster }} ({{ $labels.direction }}) has problems or refused readings"
+          description: >-
+            `kittiwake edge status` lists the problems, and `kittiwake edge refused` the refused readings with their
+            reasons. Fix the cause, and send them again with --retry. `kittiwake link` has the same commands.

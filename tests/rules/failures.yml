@@ -193,3 +193,17 @@ tests:
         eval_time: 12m
         exp_samples:
           - {labels: 'ALERTS{alertname="KittiwakeUsersUnreadable", alertstate="firing", severity="ticket"}', value: 1}
+
+  - name: a condition is paused for three minutes, and later two are stopped for ten
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_conditions_stopped', values: '0x3 1x11 0x15 2x39 0x20'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 3m45s, exp_samples: []}
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 14m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KittiwakeConditionsStopped", alertstate="firing", severity="ticket"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 19m, exp_samples: []}

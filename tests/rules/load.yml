@@ -75,6 +75,34 @@ tests:
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 12m, exp_samples: []}
 
+  - name: a dead letter
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_dead_letters_total{slot="0"}', values: '0x20 1x200'}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 4m, exp_samples: []}
+      - expr: 'count by (alertname, alertstate) (ALERTS)'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="KittiwakeDeadLetters", alertstate="firing"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 30m, exp_samples: []}
+
+  - name: a sink is down, and later drops
+    interval: 15s
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x240'}
+      - {series: 'kittiwake_sink_up{sink="chat"}', values: '1x4 0x60 1x170'}
+      - {series: 'kittiwake_sink_notifications_total{sink="chat", outcome="dropped"}', values: '0x70 5x170'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: 'count by (alertname, alertstate, sink) (ALERTS)'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="KittiwakeSinkDown", alertstate="firing", sink="chat"}', value: 1}]
+      - expr: 'count by (alertname, alertstate, sink) (ALERTS)'
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="KittiwakeSinkDrops", alertstate="firing", sink="chat"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 40m, exp_samples: []}
+
   - name: of two clusters one drops, the other delivers more than enough to hide it if they were counted together
     interval: 15s
     input_series:

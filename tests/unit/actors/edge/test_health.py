@@ -6,17 +6,25 @@ import asyncio
 import contextlib
 import json
 
+import msgspec
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from actors.cli import main
 from actors.edge.broker import single_process_broker
+from actors.edge.control import UplinkReport, serving_uplink
+from actors.links.health import links_directory
 from actors.web.console.overview import cluster_screen
+from actors.web.console.watch import ClusterWatch
 from cluster import connect, health
 from cluster.coordinator import start_gate
+from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.metrics.health import health_series
 from tests.edge_broker import edge_config
 from tests.unit.actors.sinks.harness import Receiver, numbered, publish, running
 from tests.unit.conversation import conversation
+from tests.unit.uplink.test_machine import Site
 from tests.waiting import until
 
 
@@ -84,6 +92,26 @@ async def test_publishers_do_not_wait_for_ever_for_a_sink_process(tmp_path, monk
     async with broker_with(tmp_path, "http://127.0.0.1:9/") as broker:
         await publish(broker, numbered(1))
         assert "before sink chat could receive" in texts(broker)[0]
+
+
+def test_a_successor_of_the_coordinator_continues_the_wait(tmp_path):
+    config = edge_config(tmp_path, sinks={"chat": {"filter": "exists n", "webhook": {"url": "http://127.0.0.1:9/"}}})
+    stored = StoredState()
+    Coordinator(config, stored, cold=True, awaited=[start_gate.SINKS, start_gate.UPLINK])
+    successor = Coordinator(config, decode_state(msgspec.msgpack.encode(stored)))
+    assert "publishers wait for the uplink, sink chat to subscribe" in [one.text for one in successor.faults()]
+
+
+@conversation
+async def test_the_status_and_the_console_include_the_links_of_the_cluster(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    stalled = UplinkReport("here", "there", replace(Site().status, stalled_s=61), None, [])
+    async with single_process_broker(edge_config(tmp_path / "data")) as broker, contextlib.AsyncExitStack() as stack:
+        for cluster in (broker.coordinator.status()["id"], "another"):
+            (directory := links_directory() / f"{cluster}-to-there").mkdir(parents=True)
+            await stack.enter_async_context(serving_uplink(directory, None, lambda: stalled))
+        (fault,) = (await ClusterWatch(lambda: broker.admin).cluster())["findings"]
+        assert "Link to there has made no progress" in fault["text"]
 
 
 @conversation
