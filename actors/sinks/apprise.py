@@ -8,6 +8,7 @@ import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
+from http import HTTPStatus
 from typing import Any
 
 from apprise import Apprise, NotifyFormat
@@ -68,7 +69,7 @@ class AppriseDestination(Destination):
             return
         reason = " ".join(entry.message for entry in result.logs()) or "Apprise could not send it"
         statuses = set(map(int, _STATUS.findall(reason)))
-        if statuses and statuses.issubset(REFUSING_STATUSES):
+        if statuses and statuses.issubset((*REFUSING_STATUSES, HTTPStatus.CONFLICT)):
             raise UndeliverableError(reason)
         if self._reached:  # one bad recipient must not hold up the later messages to the others
             has_progress = len(self._reached) > reached_before

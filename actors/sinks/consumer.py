@@ -24,7 +24,8 @@ from typing import Literal, Self
 
 import msgspec
 
-from cluster.client import Client, Notification
+from cluster.client import Client, Notification, Subscription
+from cluster.client.filters import has_past
 from cluster.errors import KittiwakeError, SessionError
 from cluster.failure_policy import Failure, FailurePolicy
 
@@ -39,7 +40,9 @@ ACKNOWLEDGE_S = 0.02
 """How long single acknowledgements are collected, because each report costs the broker a disk write."""
 LOG_INTERVAL_S = 60
 IDLE_S = 0.5
-"""If no notification arrives for this long, the session's queue counts as empty."""
+"""If no old notification arrives for this long, the session's queue counts as empty."""
+PAST_IDLE_PERIODS = 10
+"""The same in periods of IDLE_S, after a backlog that may continue in the stored output, which is slower to read."""
 
 log = logging.getLogger("kittiwake")
 
@@ -172,8 +175,8 @@ class Consumer:
         self._has_written = asyncio.Event()
         self._failing: set[int] = set()
         self._dropped = self._gaps = self._writes = 0
-        self._written_time = 0.0
-        """When the cluster accepted the notification that was written last."""
+        self._written_times: dict[int, float] = {}
+        """For each subscription, when the cluster accepted its notification that was written last."""
 
     async def run(self) -> None:
         """Deliver notifications until the client is closed.
@@ -191,7 +194,9 @@ class Consumer:
                 while notifications := await stream.take(1 << 16):
                     if self._client.sessions_lost != sessions_lost:
                         raise SessionError("the durable session has ended, or was restored from a backup")
-                    for key, run in groupby(notifications, self._destination.order_key):
+                    is_keyed = self._destination.batch_size == 1  # otherwise save a call for each notification
+                    runs = groupby(notifications, self._destination.order_key) if is_keyed else [(None, notifications)]
+                    for key, run in runs:
                         if (lane := hash(key) % LANES) not in self._lanes:
                             self._lanes[lane], self._moved_s[lane] = deque(), time.monotonic()
                             writers[lane] = tasks.create_task(self._drain(lane))
@@ -227,15 +232,27 @@ class Consumer:
         progress.gaps += gaps - self._gaps
         self._dropped, self._gaps = dropped, gaps
         progress.stalled_s = max((time.monotonic() - self._moved_s[lane] for lane in self._lanes), default=0.0)
-        ages_s = (time.time() - (queue[0].time or queue[0].at) for queue in self._lanes.values() if queue)
-        progress.lag_s = max([0.0, *ages_s])
+        progress.lag_s = max(0.0, time.time() - self._oldest_time())
 
-    async def catch_up(self) -> None:
-        """Wait until the notifications that are queued now have been written."""
-        begun_s, writes = time.time(), -1
-        while self._written_time < begun_s and (self._lanes or writes != self._writes or not self._client.connected):
-            writes = self._writes
+    def _oldest_time(self) -> float:
+        return min((queue[0].time or queue[0].at for queue in self._lanes.values() if queue), default=math.inf)
+
+    async def catch_up(self, subscription: Subscription) -> None:
+        """Wait until all that a subscription has matched so far is written, from the queue or the stored output."""
+        begun_s, has_passed = time.time(), False
+        idle_periods, needed = 0, 1
+        while idle_periods < needed:
             await asyncio.sleep(IDLE_S)
+            written, self._written_times = self._written_times, {}
+            # Another subscription's notifications prove nothing, because they can overtake those in the output.
+            has_passed = has_passed or written.get(subscription.id, 0) >= begun_s
+            if has_passed and self._oldest_time() >= begun_s:
+                return
+            recent_s = max(begun_s, time.time() - 2 * IDLE_S)
+            if self._client.connected and min([self._oldest_time(), *written.values()]) >= recent_s:
+                idle_periods += 1
+            else:
+                idle_periods, needed = 0, PAST_IDLE_PERIODS if has_past(subscription.filter) else 1
 
     async def _drain(self, lane: int) -> None:
         queue, progress, destination = self._lanes[lane], self.progress, self._destination
@@ -299,7 +316,9 @@ class Consumer:
         if not self._writes:
             self.refresh()  # so that the gaps so far are not taken for losses
         self._writes += 1
-        self._written_time, self._moved_s[lane] = latest.time, time.monotonic()
+        self._moved_s[lane] = time.monotonic()
+        for number in latest.subscription_ids:
+            self._written_times[number] = latest.time or latest.at
         if delivered:
             progress.delivered += delivered
             progress.last_success = time.time()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+from functools import partial
 
 import pytest
 from aiohttp import web
@@ -151,23 +152,42 @@ def test_410_pauses_the_sink_and_keeps_its_queue(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize(("output", "policy"), [({}, "drop_oldest"), (OUTPUT, "drop_oldest"), (OUTPUT, "block")])
-def test_a_changed_subscription_keeps_the_queue(tmp_path, output, policy):
+@pytest.mark.parametrize(
+    ("output", "change"),
+    [
+        ({}, {"filter": "n >= 1000"}),
+        ({}, {"filter": "n >= 1000", "policy": "block"}),
+        ({}, {"filter": "n >= 1000 then at_most 9 within 1h"}),
+        (OUTPUT, {"filter": "n >= 1000"}),
+        pytest.param(OUTPUT, {"filter": "n >= 1000", "policy": "block"}, marks=pytest.mark.slow),
+        pytest.param(OUTPUT, {"filter": "n >= 1000 then at_most 9 within 1h"}, marks=pytest.mark.slow),
+    ],
+)
+def test_a_subscription_that_changes_during_an_outage_misses_nothing(tmp_path, monkeypatch, output, change):
+    monkeypatch.setattr(consumer, "PAST_IDLE_PERIODS", 20)
+    # With an output, most of the backlog is there and not in the queue.
+    limits = {"durable": {"queue_messages": 100}, "flow": {"queue_messages": 100}} if output else {}
+
     async def scenario():
         async with (
             Receiver(lambda _: 503) as receiver,
-            edge_broker(tmp_path, sinks={"a": hook(receiver, "n < 1000")}, output=output) as broker,
+            edge_broker(tmp_path, sinks={"a": hook(receiver, "n < 1000")}, output=output, **limits) as broker,
         ):
             async with running(broker, "a"):
-                await publish(broker, numbered(300))
-            async with running(broker, "a", filter="n >= 1000", policy=policy) as sink:
-                await until(lambda: sink.progress.state == "retrying")
-                await until(lambda: sink.has_previous_filter == (policy == "block"))
-                receiver.respond = lambda _: 200
+                for first in range(0, 300, 50):
+                    await publish(broker, numbered(first, first + 50))
+            for n in (1000, 1001):  # the second start finds the change half done
+                async with running(broker, "a", **change) as sink:
+                    await until(lambda sink=sink: sink.progress.state == "retrying" and sink.report()["has_queue"])
+                    await publish(broker, [{"n": n}])
+            receiver.respond = lambda _: 200
+            async with running(broker, "a", **change) as sink:
                 await until(lambda: not sink.has_previous_filter)
-                await publish(broker, numbered(998, 1002))
-                await until(lambda: 1001 in receiver.numbers)
-            assert receiver.numbers == [*range(300), 1000, 1001]
+                await publish(broker, [{"n": 999}, {"n": 1002}])
+                await until(lambda: 1002 in receiver.numbers)
+            assert sorted(receiver.numbers, key=lambda n: n >= 1000) == [*range(300), 1000, 1001, 1002]
+            async with running(broker, "a", **change) as sink:
+                assert not sink.has_previous_filter
 
     asyncio.run(scenario())
 
@@ -256,12 +276,13 @@ def test_apprise_sends_a_message_and_reports_a_failure():
     message = json.loads(sent(make_sink, v="a\nb").body)
     assert (message["title"], message["message"]) == ("a b", "a\nb!")
 
-    def make_failing_sink(receiver):
-        receiver.respond = lambda _: 503
+    def make_failing_sink(status, receiver):
+        receiver.respond = lambda _: status
         return make_sink(receiver)
 
-    with pytest.raises(consumer.DeliveryError, match="503"):
-        sent(make_failing_sink)
+    for status, kind in ((503, consumer.DeliveryError), (409, consumer.UndeliverableError)):
+        with pytest.raises(kind, match=str(status)):
+            sent(partial(make_failing_sink, status))
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
@@ -286,6 +307,7 @@ def test_one_bad_recipient_neither_floods_nor_holds_up_the_others(tmp_path):
         ("headers_file", "s3cret", "Name: value"),
         ("headers_file", "", "is empty"),
         ("ca_file", "s3cret", "file"),
+        ("proxy_file", "socks5://u:s3cret@127.0.0.1", "proxy's URL is not of the form"),
     ],
 )
 def test_a_bad_file_is_named_without_its_content(tmp_path, key, content, message):
