@@ -30,9 +30,13 @@ NEXT_ADDRESS_S = 0.25
 """How long a connection attempt has before the host's next address is tried too (RFC 8305)."""
 DUPLICATE = 409
 """The status of a receiver that already has the notification."""
+SEE_OTHER = (302, 303)
+"""The redirects that can follow a processed request, and that gates such as login pages send too."""
 UNAVAILABLE = (502, 503, 504)
 
-_LOGIN_PAGE = re.compile(r"log[-_]?[io]n|sign[-_]?in|auth|sso|saml|portal", re.IGNORECASE)
+_LOGIN_WORDS = re.compile(r"log[-_]?[io]n|sign[-_]?in|(?<![a-z])(?:o?auth|sso|saml)")
+_RESULT_WORDS = re.compile(r"(?<![a-z])(?:result|thank|success|done|echo)")
+"""Google Apps Script redirects to `/macros/echo`."""
 
 
 class WebhookSender:
@@ -99,7 +103,7 @@ class WebhookSender:
         Error messages omit the URL's path, which may be a secret.
 
         Raises:
-            UndeliverableError: The status blames the request.
+            UndeliverableError: The status blames the request, or a redirect leaves open whether it was processed.
             SuspectError: The server closed the connection without a response, although it answers other requests.
             DestinationGoneError: The status is 410.
             DeliveryError: The status is any other, or there is no response in time.
@@ -115,13 +119,24 @@ class WebhookSender:
         except OSError as error:
             if not response.status:  # otherwise only the body is incomplete, and the status decides
                 cause = f"no response within {self._timeout_s:g} s" if isinstance(error, TimeoutError) else error
-                is_suspect = isinstance(error, UnansweredError) and await self._answers(url)
+                is_suspect = isinstance(error, UnansweredError) and await self._probe(url) not in (0, *UNAVAILABLE)
                 raise (SuspectError if is_suspect else DeliveryError)(f"{url.host}:{url.port}: {cause}") from error
         status, text = response.status, response.body
         if 200 <= status < 300 or status in self._accepted_statuses:
             return status
-        if status not in self._refused_statuses and (status == DUPLICATE or _points_to_result(url, response)):
-            return status
+        if status not in self._refused_statuses:
+            if status == DUPLICATE:
+                return status
+            if status in SEE_OTHER and not _is_named(_LOGIN_WORDS, url, response.location):
+                if _is_named(_RESULT_WORDS, url, response.location):
+                    return status
+                # A gate in front of the receiver redirects every request. Otherwise the receiver may have processed
+                # this one, so that a retry would duplicate it, or may not have, so that acknowledging would lose it.
+                if (probed := await self._probe(url)) not in (0, *UNAVAILABLE) and not 300 <= probed < 400:
+                    raise UndeliverableError(
+                        f"{url.host}:{url.port} responded with status {status} and an unknown page; "
+                        f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
+                    )
         detail = "redirects are not followed" if 300 <= status < 400 else text.decode(errors="replace").strip()
         reason = f"{url.host}:{url.port} responded with status {status}{': ' if detail else ''}{detail[:160]}"
         if status in REFUSING_STATUSES or status in self._refused_statuses:
@@ -130,33 +145,25 @@ class WebhookSender:
             raise DestinationGoneError(reason)
         raise DeliveryError(reason, retry_after_s(response.retry_after, time.time()))
 
-    async def _answers(self, url: URL) -> bool:
-        """Return whether the server works. A port forwarder accepts connections even while its server is down."""
+    async def _probe(self, url: URL) -> int:
+        """Return the status of a request without content, or 0.
+
+        Connecting would prove nothing, because a port forwarder accepts connections while its server is down.
+        """
         response = Response()
         with contextlib.suppress(OSError):
             async with asyncio.timeout(min(self._timeout_s, TIMEOUT_S)):
                 await self._pool.request("OPTIONS", url, {"Connection": "close"}, b"", response)
-        return response.status not in (0, *UNAVAILABLE)
+        return response.status
 
     async def close(self) -> None:
         self._pool.close()
 
 
-def _points_to_result(url: URL, response: Response) -> bool:
-    """Return whether a response is the redirect that follows a processed request.
-
-    A server that has processed nothing can send the same statuses. It then points to a login page, or to the same path
-    with another scheme, host or final slash.
-    """
-    if response.status not in (302, 303) or not response.location:
-        return False
-    try:
-        target = url.join(URL(response.location))
-        is_elsewhere = (target.origin(), target.path) != (url.origin(), url.path)
-    except ValueError:
-        return False
-    has_moved = is_elsewhere and target.path.rstrip("/") == url.path.rstrip("/")
-    return not has_moved and not _LOGIN_PAGE.search(f"{target.host}{target.path}")
+def _is_named(words: re.Pattern[str], url: URL, location: str) -> bool:
+    """Return whether a redirect's host or path has one of the words, other than those that `url` has too."""
+    own, target = (set(words.findall(one.partition("?")[0].lower())) for one in (str(url), location))
+    return bool(target - own)
 
 
 def retry_after_s(header: str, now_s: float) -> float:

@@ -61,6 +61,20 @@ def test_an_unreachable_cluster_is_a_failure_to_retry():
     assert type(caught.value) is DeliveryError
 
 
+@pytest.mark.slow
+def test_a_missing_topic_is_named():
+    mock = Producer({"test.mock.num.brokers": 1, "log_level": 0})
+    (broker,) = mock.list_topics(timeout=PATIENCE_S).brokers.values()
+    settings = KafkaSink(f"{broker.host}:{broker.port}", "missing", options={"allow.auto.create.topics": False})
+
+    async def scenario():
+        async with KafkaDestination("a", settings) as destination:
+            await destination.write([notification()])
+
+    with pytest.raises(DeliveryError, match="Unknown topic"):
+        asyncio.run(scenario())
+
+
 def test_writes_on_a_slow_network_stay_within_the_delivery_timeout(monkeypatch):
     durations_s = []
     monkeypatch.setattr(kafka, "Producer", producer_class(lambda numbers: durations_s.append(len(numbers) / 100)))

@@ -58,18 +58,25 @@ def test_a_redirect_is_not_followed():
 
 
 @pytest.mark.parametrize(
-    ("status", "location", "kind"),
+    ("status", "location", "probed", "kind"),
     [
-        (302, "https://results.example/echo?key=1", int),
-        (303, "/thanks", int),
-        (302, "/login?next=/hook", DeliveryError),
-        (302, "https://127.0.0.1/hook/s3cret", DeliveryError),
-        (302, "/hook/s3cret/", DeliveryError),
-        (301, "/thanks", DeliveryError),
+        (302, "https://script.example/macros/echo?key=login", 302, int),
+        (303, "/lessons/thanks", 405, int),
+        (302, "/login?next=/result", 200, DeliveryError),
+        (302, "https://sso.example/result", 200, DeliveryError),
+        (302, "/anmelden", 302, DeliveryError),
+        (302, "/anmelden", 503, DeliveryError),
+        (302, "/anmelden?next=/result", 200, UndeliverableError),
+        (302, "/v2/success", 302, DeliveryError),
+        (303, "http://[", 405, UndeliverableError),
+        (301, "/thanks", 405, DeliveryError),
     ],
 )
-def test_only_a_redirect_to_a_result_is_a_delivery(status, location, kind):
-    assert type(post(lambda _: web.Response(status=status, headers={"Location": location}))[0]) is kind
+def test_only_a_redirect_to_a_result_is_a_delivery(status, location, probed, kind):
+    def respond(request):
+        return web.Response(status=status if request.body else probed, headers={"Location": location})
+
+    assert type(post(respond, "http://127.0.0.1:{port}/v1/success")[0]) is kind
 
 
 def test_further_statuses_can_be_final():
