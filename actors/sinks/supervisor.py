@@ -111,7 +111,7 @@ async def wait_for_start(admin: Admin, revision: str | None = None) -> bool:
 
 
 async def wait_for_receivers(admin: Admin, log: Callable[[str], None]) -> None:
-    """Wait until a starting cluster admits publishers. Log a long wait, and the receivers that it has given up."""
+    """Wait until a cluster admits publishers and its sinks have started. Log a long wait, and what is missing."""
     log_at_s = time.monotonic() + QUIET_S
     with contextlib.suppress(KittiwakeError, TimeoutError):  # the launcher's watch reports a failing cluster
         async with asyncio.timeout(HOLD_MS / 1000 + START_S):
@@ -122,6 +122,8 @@ async def wait_for_receivers(admin: Admin, log: Callable[[str], None]) -> None:
                 await asyncio.sleep(POLL_S / 10)
         if missed := ", ".join(state["missed"]):
             log(f"NOT RECEIVING: {missed} could not subscribe at the start; `kittiwake status` has the reason")
+    if not await wait_for_start(admin):
+        log(NOT_STARTED)
 
 
 async def supervise_sinks(
@@ -180,16 +182,10 @@ async def starting_sinks(config: Config, log: Callable[[str], None]) -> AsyncIte
     async def read_reloaded() -> bytes | None:
         return _read_file(config)
 
-    async def wait() -> None:
-        admin = admin_of(run, config=config)
-        await wait_for_receivers(admin, log)
-        if config.sinks and not await wait_for_start(admin):
-            log(NOT_STARTED)
-
     run = read_run_file(config)
     supervisor = asyncio.create_task(supervise_sinks(config, run, read_reloaded, log))
     try:
-        yield wait
+        yield lambda: wait_for_receivers(admin_of(run, config=config), log)
     finally:
         supervisor.cancel()
         await asyncio.wait([supervisor])
