@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import secrets
 import sqlite3
 import time
 from collections.abc import Callable
@@ -20,8 +21,12 @@ import msgspec
 from actors.storage.database import DamagedFile, StoreError
 from actors.storage.session_store import SessionFiles, sessions_path, slots_in
 from actors.storage.store import CoordinatorStore, store_path
+from cluster.coordinator.stored_state import encode_state
 from cluster.files import sync_folder
 from cluster.health import OUTBOX_RECENT_S
+from cluster.output import manifest
+from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
 
 _MARK = ".damaged-"
 _JOURNALS = ("-wal", "-journal")
@@ -67,8 +72,22 @@ def open_or_replace(path: Path, open_file: Callable[[], T], lost: str) -> tuple[
     return open_file(), message
 
 
-def replace_damaged_state(directory: Path) -> None:
-    """Move a stopped broker's damaged databases aside. The caller must own the directory. Raises StoreError."""
+def replace_damaged_state(directory: Path, output: Path | None = None) -> None:
+    """Move a stopped broker's damaged databases aside. The caller must own the directory. Raises StoreError.
+
+    Args:
+        output: The folder of the matched output. If it is in `directory`, a damaged manifest moves all of it aside,
+            because a new log would delete the segments that no manifest lists.
+    """
+
+    def read_manifests(disk: LocalDisk) -> None:
+        try:
+            for slot in manifest.slots_in(disk):
+                manifest.read_newest(disk, slot)
+        except OutputError as error:
+            if error.expected == manifest.FORMAT:  # a newer version has written it
+                raise
+            raise DamagedFile(str(error)) from error
 
     def read_coordinator() -> None:
         with contextlib.closing(CoordinatorStore(store_path(directory))) as store:
@@ -81,13 +100,19 @@ def replace_damaged_state(directory: Path) -> None:
     open_or_replace(store_path(directory), read_coordinator, "the broker's id and the conditions defined at run time")
     for slot in slots_in(directory):
         lost = "its durable sessions, rule state and retained publications"
-        open_or_replace(sessions_path(directory, slot), partial(read_sessions, slot), lost)
+        if open_or_replace(sessions_path(directory, slot), partial(read_sessions, slot), lost)[1]:
+            with contextlib.closing(CoordinatorStore(store_path(directory))) as store:
+                if (state := store.read()[0]) is not None:
+                    state.lineage = secrets.token_hex(8)  # so that uplinks send their retained values again
+                    store.write(encode_state(state), None)
+    if output is not None and output.parent == directory and output.is_dir():
+        open_or_replace(output, partial(read_manifests, LocalDisk(output)), "the rows that replays could read")
 
 
 def damaged_files(directory: Path) -> list[Path]:
     """Return the databases that were recently moved aside in a data directory, and have not been deleted."""
     found = []
-    for path in sorted(directory.glob(f"*.db{_MARK}*[0-9]")):
+    for path in sorted(directory.glob(f"*{_MARK}*[0-9]")):
         with contextlib.suppress(OSError):
             if abs(time.time() - path.stat().st_mtime) < OUTBOX_RECENT_S:
                 found.append(path)

@@ -191,6 +191,7 @@ class PeerMessages:
             case Serve():
                 parts.publication_intake.credit.is_held = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
+                self._membership.lineage = message.lineage
                 parts.client_departure.stay()
                 parts.login.stops = False
                 parts.durable_sessions.register()

@@ -65,6 +65,8 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     """Since when every publication has been stored, or None without `output.all`."""
     holds_publishers: bool = False
     """Whether publishers get no credit until AdmitPublishers."""
+    lineage: str = ""
+    """`StoredState.lineage`, which clients receive too."""
 
 
 class AdmitPublishers(Message, frozen=True, array_like=True, tag=68, gc=False):

@@ -560,6 +560,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether the broker reports interest to sources (Advertise), and supports AwaitSources and `Subscribe.wakes`."""
     positions: tuple[int, int] | None = None
     """Durable sessions only: the position up to which nothing is queued, and the highest that may have been sent."""
+    lineage: str = ""
+    """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -132,6 +132,7 @@ class Sessions:
                 decompresses=True,
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
                 positions=None if session.durable is None else (session.durable.upto, session.durable.sent),
+                lineage=self._membership.lineage,
             ),
         )
         for held in _held_frames(listed, self._limits.frame_bytes):
