@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -164,9 +164,11 @@ class OutboxFile:
     def retained(self, key: str) -> str | None:
         return next((sent for (sent,) in self._rows("SELECT sent_key FROM retained WHERE key = ?", key)), None)
 
-    def delete_fingerprints(self) -> None:
+    def delete_fingerprints(self, kept: Collection[str]) -> None:
         waiting = "SELECT ?1 || key FROM waiting WHERE key IS NOT NULL"
-        self._rows(f"DELETE FROM retained WHERE instr(key, ?1) = 1 AND key NOT IN ({waiting})", TAKEN_PREFIX)
+        rows = self._rows(f"SELECT key FROM retained WHERE instr(key, ?1) = 1 AND key NOT IN ({waiting})", TAKEN_PREFIX)
+        others = (row for row in rows if row[0].removeprefix(TAKEN_PREFIX) not in kept)
+        self._database.executemany("DELETE FROM retained WHERE key = ?", others)
 
     def pop_retained(self, key: str) -> str | None:
         sent_key = self.retained(key)

@@ -130,7 +130,7 @@ class RunningUplink:
         if self.opposite is not None and self._sessions_lost < self._machine.sessions_lost:
             # A broker that has lost a durable session has probably lost its retained values with it.
             self._sessions_lost = self._machine.sessions_lost
-            self.opposite._post(partial(self.opposite._machine.retained.lose, self._machine.source.cluster))
+            self.opposite._post(partial(self.opposite._machine.retained.lose, self._machine.source.state_id))
         for problem in status.problems:
             if problem not in former.problems and status.source_connected:
                 log.warning("%s", problem)

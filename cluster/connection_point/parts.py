@@ -124,7 +124,9 @@ class Parts:
         interest = self.interest = InterestTracker(
             config, clock, membership, table, out, channel, self.source_directory
         )
-        changes = self.changes = Changes(membership, table, out, incarnation, forwarder, interest.subscription_changed)
+        changes = self.changes = Changes(
+            membership, table, out, incarnation, forwarder, interest.subscription_changed, validity.replacing.watch
+        )
 
         # The lifecycle and migration of connections and sessions.
         connections = self.connections = Connections(
@@ -137,11 +139,8 @@ class Parts:
         finished = self.finished_publishers = FinishedPublishers(
             clock, membership, out, publication_intake.outcomes, validity.store
         )
-        self.detached_publishers = DetachedPublishers(
-            clock, membership, table, sessions, publication_intake, finished, config.client_limits.attributes
-        )
-        if config.valid.forwarded:
-            validity.report_withdrawal = self.detached_publishers.report_withdrawal
+        self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake, finished)
+        validity.report = self.detached_publishers.report
         mqtt_sessions = self.mqtt_sessions = MqttSessions(
             clock, table, out, gate, journal, self.detached_publishers, finished
         )

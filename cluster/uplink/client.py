@@ -72,7 +72,7 @@ class ProtocolClient(End):
 
     def _handle_common(self, frame: frames.ServerFrame, uptime_us: int) -> None:
         if isinstance(frame, frames.Welcome):
-            self.is_open, self.cluster = True, frame.cluster
+            self.is_open, self.cluster, self.state_id = True, frame.cluster, frame.cluster + frame.lineage
             self.publisher = frame.client_id or self.client_id
             self._silence_us = SILENT_HEARTBEATS * 1000 * frame.heartbeat_ms
             self.clock_error_us = (uptime_us - self._heard_us) // 2

@@ -61,6 +61,8 @@ class End(ABC):
         """By how much `clock_offset_us` may be wrong."""
         self.cluster = ""
         """The id of the broker's cluster, if it has reported one."""
+        self.state_id = ""
+        """Changes whenever that cluster is rebuilt or restored."""
 
     @abstractmethod
     def connected(self, user: str, password: str, uptime_us: int) -> None:

@@ -20,7 +20,7 @@ from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, removal_of, retention_of
+from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retention_of, take_removal
 
 TOPIC = "topic"
 STAMPED = ("edge.", "origin.")
@@ -29,6 +29,8 @@ LOCAL_STATE = frozenset({"ngsi.subscription", "ngsi.writer"})
 """The attributes of the publications in which a service keeps its own state. Those stay in their cluster."""
 NOTICE = "notice"
 """The label of a withdrawal that is no MQTT message. It is applied upstream, but is not a reading to send or count."""
+KEYLESS = "keyless"
+"""The label of a withdrawal that cannot be applied upstream, because the valid publication has no key."""
 
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -72,7 +74,7 @@ class Route:
     def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:
         """Return the form in which a reading leaves, or None if it has expired. `raw` is changed."""
         if raw.is_notice:
-            return Withheld(NOTICE)
+            return Withheld(NOTICE if raw.key or isinstance(privacy.apply(raw), Withheld) else KEYLESS)
         verdict = privacy.apply(raw)
         if isinstance(verdict, Withheld):
             return verdict
@@ -150,8 +152,8 @@ def reading_of(arrival: Arrival) -> Reading:
     if arrival.publisher == WITHDRAWALS:
         return Reading({}, None, key, 0, str(attributes.get(WITHDRAWN_BY)), arrival.time_us, is_notice=True)
     if arrival.publisher == REMOVALS:
-        key, publisher, instance, sequence = removal_of(attributes)
-        return Reading({}, None, key, 0, publisher, arrival.time_us, instance, sequence, is_notice=True)
+        key, publisher, instance, sequence = take_removal(attributes)
+        return Reading(attributes, None, key, 0, publisher, arrival.time_us, instance, sequence, is_notice=True)
     content = take_content(attributes)
     if content is not None and content.retain and type(topic := attributes.get(TOPIC)) is str:
         key = retained_key(topic)

@@ -22,7 +22,7 @@ from cluster.language.normal import NormalForm
 from cluster.uplink.attempts import Attempts
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, Destination, End, Source
-from cluster.uplink.forms import NOTICE, Route
+from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
@@ -195,7 +195,7 @@ class Uplink:
         outbox, source, destination = self._outbox, self.source, self.destination
         with outbox.transaction():
             self._interest.save(outbox.state)
-            self.retained.follow()
+            self.retained.follow(outbox.numbered)
             self._settle()
             if destination.is_open and not self._was_connected:
                 outbox.state.backlog_upto = outbox.state.last_place
@@ -399,6 +399,9 @@ class Uplink:
             self._outbox.count_loss(outcome, "readings expired before they could be sent")
         elif outcome == WITHHELD + DAMAGED:
             self._outbox.count_loss(DROPPED + DAMAGED, "readings in the outbox were damaged on disk")
+        elif outcome == WITHHELD + KEYLESS:
+            reason = "only the withdrawal of a publication with a key can be forwarded"
+            self._outbox.count_loss(NOT_RETAINED, f"a withdrawn reading stays retained until it expires: {reason}")
         elif outcome != WITHHELD + NOTICE:
             self._outbox.count(outcome)
 

@@ -2,7 +2,7 @@
 
     what has lost its state   how it shows
     the outbox                it is new, or the source's session is ahead of it (`source.py`)
-    a Kittiwake destination   it has another cluster id, or has lost the session of the opposite direction
+    a Kittiwake destination   it has another `state_id`, or has lost the session of the opposite direction
     an MQTT destination       it has lost the link's session
 
 The need is stored until the source has confirmed the request, so a crash in between loses nothing. The outbox also has
@@ -12,21 +12,22 @@ the destination's loss deletes the fingerprints.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 
 import msgspec
 
+from cluster.mqtt.publishing import retained_key
 from cluster.uplink.ends import Arrival, Destination, Source
 from cluster.uplink.forms import TOPIC, Route
 from cluster.uplink.reading import Reading
-from cluster.uplink.store import TAKEN_PREFIX, Store
+from cluster.uplink.store import TAKEN_PREFIX, Numbered, Store, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 _RECORD = "destination"
 _LIVE = "live "
-"""Marks the fingerprint of a message that has crossed without being retained."""
-_LIVE_US = 30 * 86_400 * 1_000_000
+"""Marks the fingerprint of a message that has crossed without being retained. Alone, it marks a withdrawn key."""
+_LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000
 
 
 class RetainedValues:
@@ -42,18 +43,21 @@ class RetainedValues:
         self._new_id = ""
         """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
 
-    def lose(self, cluster: str) -> None:
+    def lose(self, state_id: str) -> None:
         """Record that the destination, which now has this id or an unknown one, has lost its retained values."""
-        is_rebuilt = bool(cluster) and (cluster != self._known or cluster == self._new_id)  # which `follow` handles
+        is_rebuilt = bool(state_id) and (state_id != self._known or state_id == self._new_id)  # which `follow` handles
         self._is_lost, self._new_id = self._is_lost or not is_rebuilt, ""
 
-    def follow(self) -> None:
+    def follow(self, numbered: Sequence[Numbered]) -> None:
+        """Notice a loss at the destination. The values that the outbox still has to send are not requested again."""
         destination = self._destination
-        peer = (destination.cluster or "mqtt") if destination.is_open else self._known
+        peer = (destination.state_id or "mqtt") if destination.is_open else self._known
         if self._known and (peer != self._known or destination.has_lost_session):
             self._is_lost, self._new_id = True, peer
         if self._is_lost:
-            self._store.delete_fingerprints()
+            # Otherwise a value that breaks the connection would return for ever if each break ends the session.
+            unanswered = (one for one in numbered if one.sequence > destination.acknowledged)
+            self._store.delete_fingerprints({decode_entry(one.entry).reading.key for one in unanswered})
         self._record = peer, self._is_lost or self._source.owes_retained
         if self._record != self._saved:
             self._store.save(_RECORD, msgspec.msgpack.encode(self._record))
@@ -74,13 +78,18 @@ class RetainedValues:
                 yield reading
 
     def _is_new(self, arrival: Arrival, reading: Reading, running_us: int) -> bool:
-        key = TAKEN_PREFIX + (reading.key or reading.attributes[TOPIC])
-        former = self._store.retained(key)
+        own_key = reading.key or retained_key(reading.attributes[TOPIC])
+        former = self._store.retained(key := TAKEN_PREFIX + own_key)
+        is_live = former is None or former.startswith(_LIVE)
+        if not (reading.key or is_live) and reading.content is not None and not reading.content.payload:
+            # This is all that MQTT 3.1.1 shows of a withdrawal. If it was none, the next replay restores the value.
+            reading.key = own_key
         if reading.is_withdrawal:
-            # The notice of a removal may be overtaken by the key's next value, which must stay.
-            if reading.is_notice and reading.sequence and not (former or "").startswith(self._identity(reading)):
+            # A removal notice may be overtaken by the key's next value, which must stay, or by the same withdrawal in
+            # another form. Without a fingerprint, as after an upgrade, it withdraws whatever has crossed.
+            if reading.is_notice and reading.sequence and former and not former.startswith(self._identity(reading)):
                 return False
-            self._store.pop_retained(key)
+            self._store.set_retained(key, _LIVE, running_us + _WITHDRAWN_US)
             return True
         # A restored broker may give a number out again, but hardly in the same microsecond.
         fingerprint = f"{self._identity(reading)} {reading.time_us if reading.sequence else ''}"
@@ -90,7 +99,7 @@ class RetainedValues:
             if is_known and (arrival.is_replay or reading.sequence):
                 return False
             self._store.set_retained(key, fingerprint, until_us)
-        elif former is None or former.startswith(_LIVE):  # otherwise the next replay must replace the retained value
+        elif is_live:  # otherwise the next replay must replace the retained value
             self._store.set_retained(key, _LIVE + fingerprint, running_us + _LIVE_US)
         return True
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
@@ -124,8 +124,8 @@ class Store(Protocol):
     def retained(self, key: str) -> str | None:
         """Return the key as it was sent, or None if there is no record of it."""
 
-    def delete_fingerprints(self) -> None:
-        """Delete the records with TAKEN_PREFIX, except those of the keys of waiting readings."""
+    def delete_fingerprints(self, kept: Collection[str]) -> None:
+        """Delete the records with TAKEN_PREFIX, except those of these keys and of the keys of waiting readings."""
 
     def pop_retained(self, key: str) -> str | None:
         """Delete the record of a key, and return the key as it was sent."""

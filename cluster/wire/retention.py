@@ -7,8 +7,10 @@ valid content, so every reader removes it, including released SDKs.
 The withdrawal of a key becomes a publication from WITHDRAWALS. As with a condition's results, only the subscriptions
 that name the attribute `condition` receive it.
 
-Neither that notice nor an empty MQTT message has the attributes that a role or a filter tests. So each removed
-publication also becomes a publication from REMOVALS, with its attributes, for the users who could receive it.
+Neither that notice nor an empty MQTT message has the attributes that a role or a filter tests. So a removed publication
+is also reported by a *removal notice*, which has exactly its attributes and SHARED_ATTRIBUTE. A role therefore admits
+the notice only if it admits the publication. The notice is addressed like the result of a shared rule: only a filter
+that requires that hidden attribute receives it, so no ordinary subscriber, rule or sink does.
 """
 
 from __future__ import annotations
@@ -19,14 +21,15 @@ from typing import Any, Final
 import msgspec
 
 from cluster.wire.content import CONTENT
-from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX
+from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
 
 WITHDRAWN: Final = "$withdrawn"
 WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN
-REMOVED: Final = "$removed"
-REMOVALS: Final = PUBLISHER_PREFIX + REMOVED
-WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} in ("{REMOVED}", "{WITHDRAWN}")'
+WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
 WITHDRAWN_BY: Final = "client"
+REMOVED: Final = "$removed"
+REMOVALS: Final = PUBLISHER_PREFIX + SHARED_PREFIX + REMOVED
+REMOVALS_FILTER: Final = f'`{SHARED_ATTRIBUTE}` starts_with "{REMOVED}"'
 _MARK: Final = "\r"
 
 _decode = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
@@ -65,24 +68,15 @@ def withdrawal_notice(key: str, client_id: str) -> bytes:
     return _encode({CONTENT: mark, NAME_ATTRIBUTE: WITHDRAWN, WITHDRAWN_BY: client_id})
 
 
-def removal_notice(key: str, origin: tuple[str, int, int], publication: bytes, attributes_max: int) -> bytes | None:
-    """Return the publication that reports a removal, or None if it cannot have all the removed one's attributes."""
-    try:
-        attributes = {name: value for name, value in _decode(publication).items() if not name.startswith(CONTENT)}
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
-    if NAME_ATTRIBUTE in attributes or len(attributes) + 2 > attributes_max:
-        return None
-    mark = f"{PER_SEPARATOR}{_MARK}{_encode((key, *origin)).hex()}"
-    return _encode({CONTENT: mark, NAME_ATTRIBUTE: REMOVED, **attributes})
+def removal_notice(key: str, origin: tuple[str, int, int], publication: bytes) -> bytes:
+    """Return the notice that a well-formed retained publication was removed. `key` is "" if it had none.
+
+    The notice has no more attributes than the publication if that has a content or a mark, as an uplink requires.
+    """
+    attributes = {name: value for name, value in _decode(publication).items() if not name.startswith(CONTENT)}
+    return _encode({**attributes, SHARED_ATTRIBUTE: REMOVED + msgspec.json.encode((key, *origin)).decode()})
 
 
-def removed_attributes(notice: bytes) -> bytes:
-    """Return the encoded attributes of the publication whose removal a notice reports."""
-    return _encode({name: value for name, value in _decode(notice).items() if name not in (CONTENT, NAME_ATTRIBUTE)})
-
-
-def removal_of(attributes: Mapping[str, Any]) -> tuple[str, str, int, int]:
-    """Return the key, publisher, instance and sequence number of the publication whose removal a notice reports."""
-    mark = bytes.fromhex(attributes[CONTENT].rpartition(_MARK)[2])
-    return msgspec.msgpack.decode(mark, type=tuple[str, str, int, int])
+def take_removal(attributes: dict[str, Any]) -> tuple[str, str, int, int]:
+    """Leave only the removed publication's attributes in a notice. Return its key, publisher, instance and sequence."""
+    return msgspec.json.decode(attributes.pop(SHARED_ATTRIBUTE).removeprefix(REMOVED), type=tuple[str, str, int, int])

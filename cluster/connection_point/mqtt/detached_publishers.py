@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
-from functools import partial
 
 from cluster.connection_point.clients.sessions import Sessions
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
@@ -17,14 +16,13 @@ from cluster.connection_point.records import ClientPublications, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import ACCESS_POINT, KeyHolder, Peer, client_key
+from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.view.routing import access_point_of
 from cluster.wire import columns
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
 from cluster.wire.results import CLIENT_EVENTS, PUBLISHER_PREFIX
-from cluster.wire.retention import REMOVALS, WITHDRAWALS, removal_notice, withdrawal_notice
 from cluster.wire.sequences import Key
 
 
@@ -39,9 +37,7 @@ class DetachedPublishers:
         sessions: Sessions,
         intake: PublicationIntake,
         finished: FinishedPublishers,
-        attributes_max: int,
     ) -> None:
-        self._attributes_max = attributes_max
         self._finished = finished
         self._clock = clock
         self._membership = membership
@@ -82,23 +78,8 @@ class DetachedPublishers:
         """Publish a batch of client events, and call `done` when it is acknowledged."""
         self._publish(PUBLISHER_PREFIX + CLIENT_EVENTS, instance, _frame(first, events, 0, []), done)
 
-    def report_withdrawal(self, key: str, client_id: str, removed: KeyHolder | None, done: Callable[[], None]) -> None:
-        """Publish for uplinks that a key was withdrawn, and call `done` when that is acknowledged.
-
-        Args:
-            client_id: The client that has withdrawn the key, or "" if its empty MQTT message reports that.
-            removed: The publication that was retained under the key.
-        """
-        if removed is not None:
-            origin = removed.publisher, removed.instance, removed.sequence
-            if notice := removal_notice(key, origin, removed.payload, self._attributes_max):
-                done = partial(self._report, REMOVALS, notice, done)
-        if client_id:
-            self._report(WITHDRAWALS, withdrawal_notice(key, client_id), done)
-        else:
-            done()
-
-    def _report(self, publisher: str, notice: bytes, done: Callable[[], None]) -> None:
+    def report(self, publisher: str, notice: bytes, done: Callable[[], None] | None) -> None:
+        """Publish a notice for uplinks (`wire/retention.py`), and call `done` when it is acknowledged."""
         # Like a will, each notice has a publisher instance of its own, so that it needs no order with the others.
         self._notice_us = max(self._notice_us + 1, self._clock.time_us)
         instance = self._notice_us << 11 | self._membership.slot

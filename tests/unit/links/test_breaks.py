@@ -18,23 +18,24 @@ from tests.sim.edge.network import MemoryStore
 
 
 class Relay:
-    def __init__(self):
-        self.now_us, self.arrived, self.delays_s = 0, [], []
-        self.source, self.destination = MqttSource("a", 5, ["#"], PayloadReader(), 60, 0), MqttDestination("b", 4, "x")
+    def __init__(self, version=5):
+        self.now_us, self.arrived, self.delays_s, self.version = 0, [], [], version
+        self.source = MqttSource("a", version, ["#"], PayloadReader(), 60, 0)
+        self.destination = MqttDestination("b", 4, "x")
         parts = MemoryStore(), OutboxSettings(send="all"), Route(), self.source, self.destination, NoPrivacyRules()
         self.machine = Uplink(*parts, instance=random.getrandbits(63), boot_id="", now=Now(0, 0))
         self.source.connected("", "", 0)
-        self.source.received(encode(ConnackPacket(False, 0), 5), 0)
+        self.source.received(encode(ConnackPacket(False, 0), version), 0)
 
     def publish(self, payload, retain=False):
-        self.source.received(encode(PublishPacket("t", payload, 0, retain), 5), self.now_us)
+        self.source.received(encode(PublishPacket("t", payload, 0, retain), self.version), self.now_us)
 
-    def connection(self, breaks_on=lambda packet: False, lasts_s=3.0, answers=True):
+    def connection(self, breaks_on=lambda packet: False, lasts_s=3.0, answers=True, has_session=True):
         end, reader = self.destination, PacketReader(1 << 20, version=4)
         self.machine.disconnected(end)
         end.connected("", "", self.now_us)
         end.output.clear()
-        end.received(encode(ConnackPacket(True, 0), 4), self.now_us)
+        end.received(encode(ConnackPacket(has_session, 0), 4), self.now_us)
         for _ in range(round(10 * lasts_s)):
             self.now_us += 100_000
             self.machine.turn(Now(self.now_us, self.now_us))
@@ -59,6 +60,24 @@ def test_a_message_or_withdrawal_that_breaks_each_connection_is_set_aside(guilty
     assert (relay.arrived, status.refused + status.not_retained, status.stalled_s) == ([b"1", b"3"], 1, 0)
     assert "the connection broke each time" in status.last_loss
     assert max(relay.delays_s) >= 0.4
+
+
+def test_a_retained_message_is_set_aside_once_although_each_break_ends_the_session():
+    relay = Relay(version=4)
+    for _ in range(25):
+        relay.publish(b"large", retain=True)  # the replay that each lost session requests
+        relay.connection(lambda packet: True, has_session=False)
+        if relay.machine.status().refused:
+            break
+    assert (relay.machine.status().taken, relay.machine.status().refused) == (1, 1)
+
+
+def test_an_empty_message_of_mqtt_3_withdraws_the_value_that_has_crossed():
+    relay, retained = Relay(version=4), []
+    for payload, retain in ((b"1", True), (b"", False)):
+        relay.publish(payload, retain)
+        relay.connection(lambda packet: retained.append(packet.retain))
+    assert (relay.arrived, retained) == ([b"1", b""], [True, True])
 
 
 @pytest.mark.parametrize("lasts_s", [0.5, 15])

@@ -7,9 +7,8 @@ from cluster.errors import ConfigError
 from cluster.links.directions import Link, LinkOptions
 from cluster.mqtt.payloads import PayloadReader
 from cluster.uplink.reading import NoPrivacyRules, Reading
-from cluster.uplink.settings import BrokerSettings
 from tests.differential.mosquitto import NEEDED, mosquitto
-from tests.edge_broker import edge_broker, write_users
+from tests.edge_broker import edge_broker
 from tests.unit.conversation import conversation
 from tests.unit.links.test_links import linked
 from tests.unit.links.test_mqtt import publish, subscribed
@@ -93,35 +92,6 @@ async def test_an_mqtt_broker_that_has_lost_its_state_gets_the_retained_values_a
                     await until(lambda: link.forward.status().sent == sent)  # noqa: B023
                     assert await (await subscribed(port, "late", "a/#")).message() == ("a/set", b"1")
                 await Device.close_all()
-
-
-@conversation
-async def test_withdrawals_cross_although_the_role_tests_an_attribute_and_reveal_nothing_else(tmp_path):
-    (tmp_path / "home").mkdir()
-    (tmp_path / "secret").write_text("air")
-    everything = {"publish": "all", "receive": "all"}
-    roles = {"air": {"receive": 'kind == "air"'}, "nosy": {"receive": "exists condition"}, "station": everything}
-    write_users(tmp_path / "home", **roles)
-    async with (
-        edge_broker(tmp_path / "home", valid={"forwarded": True}) as home,
-        edge_broker(tmp_path / "city") as city,
-        connect(home.url, user="station", password="station") as station,
-        connect(home.url, user="nosy", password="nosy") as nosy,
-    ):
-        notices = await nosy.subscribe('condition in ("$removed", "$withdrawn")')
-        source = BrokerSettings(home.url, "air", str(tmp_path / "secret"))
-        device = await Device().connect(home.mqtt_port, "device", username="station", password=b"station")
-        async with linked(tmp_path / "link", source, city.url, sends_all=True) as link:
-            await station.publish({"kind": "air"}, valid_for=600, key="sdk")
-            await publish(device, "mqtt", b'{"kind": "air"}', retain=True)
-            await until(lambda: link.forward.status().sent == 2)
-            (store,) = [one.handler.machine.parts.validity.store for one in city.supervisor.connection_points]
-            assert len(store) == 2
-            await publish(device, "mqtt", b"", retain=True)
-            await station.unpublish(key="sdk")
-            await until(lambda: len(store) == 0)
-        assert (await take(notices, 1))[0].attributes["condition"] == "$withdrawn"
-        await Device.close_all()
 
 
 @conversation

@@ -279,6 +279,16 @@ def test_the_sdk_s_keys_validity_and_withdrawals_are_forwarded():
     assert site.status.taken == site.status.sent == 4
 
 
+def test_the_withdrawal_of_a_publication_without_a_key_is_reported():
+    site = Site()
+    site.sensor.publish({"n": 1}, 60_000)
+    site.run()
+    site.sensor.write(frames.Unpublish(1, 1, 1))
+    site.run()
+    assert (site.status.taken, site.status.not_retained, site.status.withheld) == (1, 1, {})
+    assert "stays retained until it expires" in site.status.last_loss
+
+
 def test_a_command_that_has_expired_during_an_outage_is_dropped():
     site = Site(route=Route(expires_s=2))
     site.process.cut()

@@ -29,7 +29,6 @@ from cluster.messages import ValidPublication
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
-from cluster.wire.retention import REMOVALS, REMOVED, removed_attributes
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _NAME_BYTES = NAME_ATTRIBUTE.encode()
@@ -77,14 +76,12 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bo
     is_result = publisher.startswith(PUBLISHER_PREFIX)
     is_shared = publisher.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
     if session.is_condition:
-        return is_result and not is_shared and publisher != REMOVALS if number == OF_RESULTS else not is_result
+        return is_result and not is_shared if number == OF_RESULTS else not is_result
     if not is_result:
         return True
     held = session.subscriptions.held.get(number)
     if held is None or held.normal_form is None or _NAME_BYTES not in held.normal_form:
         return False
-    if publisher == REMOVALS:
-        return REMOVED.encode() in held.normal_form and session.permission.admits(removed_attributes(payload))
     if session.permission.names_conditions and not is_shared:
         # The normal form includes the permission, so it names the attribute even if the client's filter does not.
         return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
