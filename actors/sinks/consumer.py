@@ -186,7 +186,7 @@ class Consumer:
             KittiwakeError: The client has ended with an error.
         """
         self.progress.state = "running"
-        sessions_lost = self._client.sessions_lost
+        sessions_lost, highest = self._client.sessions_lost, 0
         try:
             async with self._client.notifications() as stream, asyncio.TaskGroup() as tasks:
                 acknowledging = tasks.create_task(self._keep_acknowledging())
@@ -194,6 +194,10 @@ class Consumer:
                 while notifications := await stream.take(1 << 16):
                     if self._client.sessions_lost != sessions_lost:
                         raise SessionError("the durable session has ended, or was restored from a backup")
+                    # After a reconnection, the SDK repeats what is unacknowledged, which the lanes still hold.
+                    if not (notifications := [one for one in notifications if one.position > highest]):
+                        continue
+                    highest = notifications[-1].position
                     is_keyed = self._destination.batch_size == 1  # otherwise save a call for each notification
                     runs = groupby(notifications, self._destination.order_key) if is_keyed else [(None, notifications)]
                     for key, run in runs:

@@ -14,6 +14,7 @@ from standardwebhooks import Webhook
 from actors.sinks import consumer
 from actors.sinks.messages import render
 from actors.sinks.sink import open_destination
+from cluster.client import connect
 from cluster.config.sinks import AppriseSink, Sink, WebhookSink
 from cluster.errors import ConfigError
 from tests.edge_broker import edge_broker, write_users
@@ -88,6 +89,26 @@ def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
                 await until(lambda: receiver.accepted and receiver.accepted[-1].attributes["n"] == 1009)
                 assert receiver.numbers == list(range(1010))
                 assert sink.progress.dropped == 0
+
+    asyncio.run(scenario())
+
+
+def test_a_reconnection_repeats_nothing_that_the_sink_holds(tmp_path):
+    async def scenario():
+        async with (
+            Receiver(lambda _: 503) as receiver,
+            edge_broker(tmp_path, sinks={"a": hook(receiver)}) as broker,
+            running(broker, "a") as sink,
+            connect(broker.url) as sensor,
+        ):
+            await sensor.publish_many(numbered(5))
+            await until(lambda: sink.progress.state == "retrying")
+            await broker.admin.replace("connection_point", 0)
+            await sensor.publish({"n": 5})
+            await until(lambda: any(queue[-1].attributes["n"] == 5 for queue in sink._consumer._lanes.values()))
+            receiver.respond = lambda _: 200
+            await until(lambda: 5 in receiver.numbers)
+            assert receiver.numbers == list(range(6))
 
     asyncio.run(scenario())
 
