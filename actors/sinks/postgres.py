@@ -77,7 +77,7 @@ class PostgresDestination(Destination):
         self._parameters["client_encoding"] = "UTF8"  # the server converts, and refuses only the row that it cannot
         self._sink, self._session, self._table_name = sink, session, settings.table
         self._is_trial = is_trial
-        self._named = {name: _converter(kind) for name, kind in settings.columns.items()}
+        self._named = {name: _converters(kind) for name, kind in settings.columns.items()}
         self._built_in = [place for place, name in enumerate(BUILT_IN_COLUMNS) if name not in self._named]
         self._columns = {name: kind for name, kind in BUILT_IN_COLUMNS.items() if name not in self._named}
         self._columns |= settings.columns | {"attributes": "jsonb"}
@@ -156,11 +156,11 @@ class PostgresDestination(Destination):
         row: list[Any] = [iso_time(at, "auto"), notification.publisher, notification.sequence]
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
-        for name, convert in self._named.items():
+        for name, converters in self._named.items():
             value = rest.pop(name, None)
-            if type(value) is str and "\0" in value:
+            if type(value) is str:
                 value = value.replace("\0", "")
-            row.append(value if value is None else convert(value))
+            row.append(converters[type(value)](value) if type(value) in converters else value)
         row.append(_as_json(rest))
         return row
 
@@ -174,16 +174,14 @@ def _describe(error: psycopg.Error) -> str:
     return " ".join((error.diag.message_primary or str(error)).split())[:ERROR_CHARACTERS]
 
 
-def _converter(sql_type: str) -> Callable[[Any], Any]:
-    """Return the function that converts a value for a column. PostgreSQL parses the result, or refuses the row."""
+def _converters(sql_type: str) -> dict[type, Callable[[Any], Any]]:
+    """Return the conversions that a column needs, by type. PostgreSQL parses the result, or refuses the row."""
     kind = sql_type.lower()
-    if kind.startswith("timestamp"):
-        return _as_timestamp
-    if kind.startswith("json"):
-        return _as_json
+    if kind.startswith(("timestamp", "json")):
+        return dict.fromkeys((str, int, float, bool), _as_json if kind.startswith("json") else _as_timestamp)
     if kind.startswith(("int", "bigint", "smallint")):
-        return lambda value: int(value) if type(value) is float and value.is_integer() else value
-    return lambda value: str(value).lower() if type(value) is bool else value
+        return {float: lambda value: int(value) if value.is_integer() else value}
+    return {bool: lambda value: str(value).lower()}
 
 
 def _as_json(value: Any) -> str:

@@ -16,9 +16,11 @@ passed its position.
 from __future__ import annotations
 
 import struct
+import time
 from base64 import b64decode, b64encode
+from bisect import bisect_left
 from collections.abc import Sequence
-from itertools import groupby
+from operator import attrgetter
 from typing import Any
 from zlib import crc32
 
@@ -73,30 +75,42 @@ class Ledger:
         if batch[0].position > position:
             return position, batch
         if newest:
-            rejected = msgspec.json.decode(encoded, type=dict[int, str])
-            batch = [one for one in batch if one.position > position or one.time > newest or one.position in rejected]
+            # If this clock is behind, a new reading after a restore looks old too. It has not been delivered before.
+            rejected, is_behind = msgspec.json.decode(encoded, type=dict[int, str]), time.time() < newest
+            covered = (one for one in batch if one.position <= position and one.position not in rejected)
+            # The row is replaced by the next write, and these may be redelivered after that.
+            await self.record(
+                connection, [one for one in covered if one.time <= newest and (one.redelivered or not is_behind)]
+            )
         slots = [self._slot(page) for page in {one.position // PAGE for one in batch}]
         cursor = await connection.execute(_READ.format(self._table), (self._sink, slots))
         written: set[tuple[int, bytes]] = set()
         for page, text in await cursor.fetchall():
             data, size = b64decode(text), _FINGERPRINT.size
             written.update((int(page), data[at : at + size]) for at in range(0, len(data), size))
-        return position, [one for one in batch if (one.position // PAGE, _fingerprint(one)) not in written]
+        pairs = zip(batch, _fingerprints(batch), strict=True)
+        return position, [one for one, own in pairs if (one.position // PAGE, own) not in written]
 
     async def record(self, connection: Connection, batch: Sequence[Notification]) -> None:
-        # A batch with a large gap can need a slot twice, and one statement cannot update a row twice.
-        pages = {
-            self._slot(page): (self._slot(page), page, b64encode(b"".join(map(_fingerprint, run))).decode())
-            for page, run in groupby(batch, lambda one: one.position // PAGE)
-        }
+        """Add the fingerprints of notifications, which are in the order of their positions."""
+        pages, fingerprints, begin, last = {}, _fingerprints(batch), 0, 0
+        while begin < len(batch):
+            page = batch[begin].position // PAGE
+            end = bisect_left(batch, (page + 1) * PAGE, begin, key=attrgetter("position"))
+            # A batch with a large gap can need a slot twice, and one statement cannot update a row twice.
+            pages[self._slot(page)] = self._slot(page), page, b64encode(b"".join(fingerprints[begin:end])).decode()
+            begin, last = end, batch[end - 1].position
         encoded = msgspec.json.encode(list(pages.values())).decode()
-        values = {"sink": self._sink, "session": self._session, "last": batch[-1].position, "pages": encoded}
+        values = {"sink": self._sink, "session": self._session, "last": last, "pages": encoded}
         await connection.execute(_RECORD.format(self._table), values)
 
     def _slot(self, page: int) -> str:
         return f"{self._session}/{page % PAGES}"
 
 
-def _fingerprint(one: Notification) -> bytes:
-    checksum = crc32(one.payload, (one.instance + one.sequence) & 0xFFFFFFFF)
-    return _FINGERPRINT.pack(one.position % PAGE, int(one.time * 1e6) & 0xFFFFFFFF, checksum)
+def _fingerprints(batch: Sequence[Notification]) -> list[bytes]:
+    pack = _FINGERPRINT.pack
+    return [
+        pack(one.position % PAGE, int(one.time * 1e6) & 0xFFFFFFFF, crc32(one.payload, one.instance + one.sequence))
+        for one in batch
+    ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from datetime import UTC, datetime
 
 import pytest
@@ -74,9 +75,18 @@ def test_the_ledger_reuses_its_pages(store_url):
 def test_the_position_that_an_earlier_release_stored_is_respected(store_url):
     query(store_url, DEFINITION.format("kittiwake_sinks"))
     query(store_url, """INSERT INTO kittiwake_sinks VALUES ('a', 's', 4, 1700000000, '{"2": "refused"}')""")
-    for rows in (batch(1, 4), batch(4, 7), batch(5, 7)):
+    for rows in (batch(1, 4), batch(4, 7), batch(1, 7)):
         asyncio.run(write(store_url, rows))
     assert stored(store_url) == [2, 5, 6]
+
+
+def test_an_earlier_releases_position_skips_no_new_reading_on_a_clock_that_is_behind(store_url):
+    query(store_url, DEFINITION.format("kittiwake_sinks"))
+    query(store_url, f"INSERT INTO kittiwake_sinks VALUES ('a', 's', 4, {time.time() + 86_400})")
+    rows = batch(1, 4)
+    rows[0].redelivered = True
+    asyncio.run(write(store_url, rows))
+    assert stored(store_url) == [2, 3]
 
 
 def test_bad_rows_are_rejected_again_after_a_crash(store_url):
