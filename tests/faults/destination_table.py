@@ -14,8 +14,12 @@ from unittest import mock
 from cluster import health
 from tests.waiting import PATIENCE_S
 
-FAULTS = ("down", "slow", "hanging", "refusing_one", "refusing_batches", "breaking_on_one", "not_answering")
-READINGS, GUILTY, BATCH_MAX = 12, 5, 3
+OUTAGES = ("down", "hanging", "overflowing")
+"""The faults that last until the test heals them. "overflowing" is "down" with too small a queue (`queue_limit`)."""
+FAULTS = (*OUTAGES, "slow", "refusing_one", "refusing_several", "refusing_batches", "breaking_on_one", "not_answering")
+GUILTY, BATCH_MAX = 5, 3
+DEAD = {"refusing_one": [GUILTY], "refusing_several": [4, 5, 6, 7], "breaking_on_one": [GUILTY]}
+"""The readings that a fault makes dead letters. A destination without batches meets a refused batch as several."""
 
 
 class Script:
@@ -25,6 +29,13 @@ class Script:
         self.fault = fault
         self.is_healed = False
         self.stored = []
+        self.readings = 60 if fault == "overflowing" else 12
+        self.queue_limit = 10 if fault == "overflowing" else 10_000
+        """Approximately how many readings the sender's queue holds."""
+
+    @property
+    def is_down(self):
+        return self.fault in ("down", "overflowing") and not self.is_healed
 
     def receive(self, numbers):
         """Return the destination's reaction to one request.
@@ -37,10 +48,12 @@ class Script:
         "forget"           close the connection, although the readings are stored
         """
         reaction = {
-            "down": not self.is_healed and "down",
+            "down": self.is_down and "down",
+            "overflowing": self.is_down and "down",
             "slow": "slow",
             "hanging": not self.is_healed and "hang",
             "refusing_one": GUILTY in numbers and "refuse",
+            "refusing_several": not set(DEAD["refusing_several"]).isdisjoint(numbers) and "refuse",
             "refusing_batches": len(numbers) > BATCH_MAX and "refuse",
             "breaking_on_one": GUILTY in numbers and "break",
             "not_answering": GUILTY in numbers and GUILTY not in self.stored and "forget",
@@ -55,6 +68,7 @@ class Row(NamedTuple):
     """Publishes one reading for each number."""
     stored: Callable[[], list[int]]
     dead_letters: Callable[[], list[int]]
+    dropped: Callable[[], int]
     flow: Callable[[], health.Flow]
     is_exactly_once: bool = False
 
@@ -72,16 +86,20 @@ async def check_cell(open_row, fault):
         def causes():
             return {one.cause for one in health.faults_of([row.flow()])}
 
-        await row.publish(range(READINGS))
-        if fault in ("down", "hanging"):
+        def accounted():
+            return len({*row.stored(), *row.dead_letters()}) + row.dropped()
+
+        await row.publish(range(script.readings))
+        if fault in OUTAGES:
             with mock.patch.object(health, "STALL_S", 0.3):
-                await until(lambda: causes() == {"stalled"})
+                await until(lambda: causes() == ({"stalled", "lost"} if fault == "overflowing" else {"stalled"}))
             script.is_healed = True
-        dead = [GUILTY] if fault in ("refusing_one", "breaking_on_one") else []
-        await until(lambda: len({*row.stored(), *row.dead_letters()}) == READINGS and not row.flow().stalled_s)
-        stored = row.stored()
-        assert row.dead_letters() == dead
-        assert sorted(set(stored)) == [n for n in range(READINGS) if n not in dead]
-        assert causes() == ({"lost"} if dead else set())
+        await until(lambda: accounted() >= script.readings and not row.flow().stalled_s)
+        stored, dead = row.stored(), DEAD.get(fault, [])
+        assert accounted() == script.readings
+        assert sorted(row.dead_letters()) == dead
+        assert set(stored) <= set(range(script.readings)) - set(dead)
+        assert bool(row.dropped()) == (fault == "overflowing")
+        assert causes() == ({"lost"} if dead or row.dropped() else set())
         if row.is_exactly_once or fault not in ("not_answering", "hanging"):
             assert len(stored) == len(set(stored)), stored

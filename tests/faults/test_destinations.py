@@ -20,7 +20,7 @@ from actors.sinks import kafka, postgres
 from actors.sinks.consumer import Consumer
 from cluster.health import sink_flow
 from tests.edge_broker import edge_broker
-from tests.faults.destination_table import BATCH_MAX, FAULTS, GUILTY, Row, check_cell
+from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, GUILTY, Row, check_cell
 from tests.ngsi.serving import ngsi_api
 from tests.unit.actors.sinks.harness import FAST_RETRY_S, Receiver, letters, publish, query, running
 from tests.unit.actors.sinks.kafka_stand_in import producer_class
@@ -33,14 +33,19 @@ def timeout_s(script):
     return TIMEOUT_S if script.fault == "hanging" else 30
 
 
+def small_broker(directory, script, **sections):
+    return edge_broker(directory, durable={"queue_messages": script.queue_limit}, **sections)
+
+
 @contextlib.asynccontextmanager
-async def sink_row(directory, stored, **destination):
+async def sink_row(directory, script, stored=None, **destination):
     sinks = {"a": {"filter": "exists n", **destination}}
-    async with edge_broker(directory, sinks=sinks) as broker, running(broker, "a") as sink:
+    async with small_broker(directory, script, sinks=sinks) as broker, running(broker, "a") as sink:
         yield Row(
             lambda numbers: publish(broker, [{"n": n, "odd": n % 2} for n in numbers]),
-            stored,
+            stored or (lambda: script.stored),
             lambda: [one["attributes"]["n"] for one in letters(broker)],
+            lambda: sink.progress.dropped,
             lambda: sink_flow("a", sink.report()),
             is_exactly_once="postgres" in destination,
         )
@@ -51,7 +56,7 @@ def http_server(script, number_of):
         if request.body:
             reaction = script.receive([number_of(json.loads(request.body))])
         else:
-            reaction = "down" if script.fault == "down" else "accept"
+            reaction = "down" if script.is_down else "accept"
         await asyncio.sleep({"slow": SLOW_S, "hang": 3600}.get(reaction, 0))
         if reaction in ("down", "break", "forget"):  # a port forwarder without its server also only closes
             request.transport.abort()
@@ -64,7 +69,7 @@ def http_server(script, number_of):
 async def webhook_row(directory, request, script):
     async with http_server(script, lambda body: body["attributes"]["n"]) as server:
         settings = {"url": server.url, "timeout_s": timeout_s(script)}
-        async with sink_row(directory, lambda: script.stored, webhook=settings) as row:
+        async with sink_row(directory, script, webhook=settings) as row:
             yield row
 
 
@@ -72,7 +77,9 @@ async def webhook_row(directory, request, script):
 async def apprise_row(directory, request, script):
     async with http_server(script, lambda body: int(body["message"])) as server:
         settings = {"url": f"json://127.0.0.1:{server.port}/?rto={timeout_s(script)}", "text": "{n}"}
-        async with sink_row(directory, lambda: script.stored, apprise=settings) as row:
+        if script.fault == "breaking_on_one":  # Apprise reports it like an outage, so only the time limit ends it
+            settings["give_up_s"] = 0.2
+        async with sink_row(directory, script, apprise=settings) as row:
             yield row
 
 
@@ -81,7 +88,7 @@ async def ngsi_row(directory, request, script):
     request.getfixturevalue("monkeypatch").setattr(queue, "Consumer", partial(Consumer, retry_s=FAST_RETRY_S))
     async with (
         http_server(script, lambda body: body["data"][0]["n"]) as server,
-        edge_broker(directory) as broker,
+        small_broker(directory, script) as broker,
         ngsi_api(broker.config) as api,
     ):
         await api.subscribe(None, notification={"http": {"url": server.url, "timeout": int(timeout_s(script) * 1000)}})
@@ -98,7 +105,7 @@ async def ngsi_row(directory, request, script):
         def dead_letters():
             return [int(re.search(r"R(\d+)", one["attributes"]["id"])[1]) for one in letters(broker)]
 
-        yield Row(update, lambda: script.stored, dead_letters, flow)
+        yield Row(update, lambda: script.stored, dead_letters, lambda: own.lost - own._progress.dead_letters, flow)
 
 
 @contextlib.asynccontextmanager
@@ -106,19 +113,22 @@ async def kafka_row(directory, request, script):
     def respond(numbers):
         reaction = script.receive(numbers)
         time.sleep({"slow": SLOW_S, "hang": TIMEOUT_S}.get(reaction, 0))
+        if reaction == "refuse" and script.fault == "refusing_batches":
+            return KafkaError.MSG_SIZE_TOO_LARGE
         if reaction == "refuse":
             return KafkaError._INVALID_DIFFERENT_RECORD if len(numbers) > 1 else KafkaError.INVALID_RECORD
         return None if reaction in ("accept", "slow") else KafkaError._MSG_TIMED_OUT
 
     request.getfixturevalue("monkeypatch").setattr(kafka, "Producer", producer_class(respond))
     settings = {"servers": "127.0.0.1:1", "topic": "t", "key": "{odd}"}
-    async with sink_row(directory, lambda: script.stored, kafka=settings) as row:
+    async with sink_row(directory, script, kafka=settings) as row:
         yield row
 
 
 TRIGGERS = {
     "slow": f"PERFORM pg_sleep({SLOW_S})",
     "refusing_one": f"IF {GUILTY} IN (TABLE numbers) THEN RAISE 'refused'; END IF",
+    "refusing_several": f"IF ARRAY(TABLE numbers) && '{set(DEAD['refusing_several'])}' THEN RAISE 'refused'; END IF",
     "refusing_batches": f"IF (SELECT count(*) FROM added) > {BATCH_MAX} THEN RAISE 'too many'; END IF",
     "breaking_on_one": f"IF {GUILTY} IN (TABLE numbers) THEN PERFORM pg_terminate_backend(pg_backend_pid()); END IF",
 }
@@ -138,7 +148,7 @@ async def postgres_row(directory, request, script):
 
     async def forward(reader, writer):
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):
-            while (data := await reader.read(1 << 16)) and (script.is_healed or script.fault != "down"):
+            while (data := await reader.read(1 << 16)) and not script.is_down:
                 if not script.is_healed and script.fault == "not_answering" and b"COMMIT\0" in data and is_reply(data):
                     script.is_healed = True
                     return
@@ -156,14 +166,19 @@ async def postgres_row(directory, request, script):
         through = str(URL(url).with_port(proxy.sockets[0].getsockname()[1]))
         settings = {"url": through, "table": "r", "columns": {"n": "bigint"}}
         stored = lambda: [n for (n,) in query(url, "SELECT n FROM r")]  # noqa: E731
-        async with sink_row(directory, stored, postgres=settings) as row:
+        async with sink_row(directory, script, stored, postgres=settings) as row:
             yield row
 
 
 ROWS = {"webhook": webhook_row, "apprise": apprise_row, "ngsi": ngsi_row, "kafka": kafka_row, "postgres": postgres_row}
-HIDDEN = {("apprise", "breaking_on_one"), ("kafka", "breaking_on_one")}
-"""These libraries own their connections, and report a broken one like any outage."""
-QUICK = {("webhook", "down"), ("webhook", "breaking_on_one"), ("kafka", "refusing_one"), ("postgres", "not_answering")}
+HIDDEN = {("kafka", "breaking_on_one")}
+"""librdkafka owns its connections, and reports a broken one like any outage. This cell would repeat "down"."""
+QUICK = {
+    ("webhook", "overflowing"),
+    ("webhook", "breaking_on_one"),
+    ("kafka", "refusing_several"),
+    ("postgres", "not_answering"),
+}
 
 
 @pytest.mark.parametrize(

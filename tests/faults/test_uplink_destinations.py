@@ -77,7 +77,7 @@ async def open_row(directory, kind, script):
     async def serve(reader, writer):
         tasks.append(asyncio.current_task())
         with contextlib.closing(writer), contextlib.suppress(ConnectionError, asyncio.CancelledError):
-            if script.fault != "down" or script.is_healed:
+            if not script.is_down:
                 await (mqtt_broker if kind == "link" else kittiwake_broker)(script, reader, writer)
 
     if kind == "link":
@@ -88,7 +88,7 @@ async def open_row(directory, kind, script):
         url = f"kittiwake://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         started = running_uplink(
             directory / "outbox.db",
-            OutboxSettings(send="all"),
+            OutboxSettings(send="all", bytes=100 * script.queue_limit),
             route,
             source=source,
             source_dialer=connection.Dialer.to(BrokerSettings(home.url)),
@@ -103,6 +103,7 @@ async def open_row(directory, kind, script):
                 lambda numbers: sensor.publish_many([{"n": n} for n in numbers]),
                 lambda: script.stored,
                 lambda: [decode_entry(one).reading.attributes["n"] for one, _ in store.refused()],
+                lambda: sum(uplink.status().dropped.values()),
                 lambda: uplink_flow(kind, "up", uplink.status()),
                 is_exactly_once=kind == "uplink",
             )
