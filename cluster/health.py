@@ -183,6 +183,12 @@ def start_faults(waiting: Sequence[str], missed: Sequence[str], opened_s: float)
     return []
 
 
+def damage_faults(files: Iterable[object]) -> list[Fault]:
+    """Return the verdict on the damaged files that a start has moved aside."""
+    advice = "check the storage, and delete that file to clear this report"
+    return [Fault("broker", "storage", "lost", f"{one} was damaged, and its data are lost", advice) for one in files]
+
+
 def faults_in(status: Mapping[str, Any]) -> list[Fault]:
     """Return the verdict in a status document. For an older cluster, which has none, it covers only the broker."""
     return msgspec.convert(status["health"], list[Fault]) if "health" in status else broker_faults(status, {})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -26,6 +26,8 @@ class HealthWatch:
         self._uplink_heard_ms = 0
         self._idle_ms: dict[str, int] = {}
         """Since when each condition has not been running."""
+        self.host_faults: Callable[[], list[Fault]] = list
+        """Returns the faults that only the hosting process knows."""
 
     def answer(self, uplink: object) -> dict[str, Any]:
         """Serve `Admin.receivers`. Raises msgspec.ValidationError."""
@@ -53,6 +55,7 @@ class HealthWatch:
             *broker_faults(status, {name: self._age_s(at_ms) for name, at_ms in self._lost_ms.items()}),
             *start_faults(gate["waiting"], gate["missed"], self._age_s(self._gate.opened_ms)),
             *faults_of(self._flows()),
+            *self.host_faults(),
         ]
 
     def _age_s(self, at_ms: int) -> float:

@@ -161,9 +161,9 @@ class Coordinator:
         self.sinks = SinkReports(shared, config.sinks)
         self.reloads = Reloads(shared, config, roster, conditions)
         self._gate = StartGate(shared, config, self.sinks, awaited)
-        self._health = HealthWatch(shared, self.sinks, self._gate)
+        self.health = HealthWatch(shared, self.sinks, self._gate)
         self._requests = OperatorRequests(
-            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self._health
+            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self.health
         )
         self._cold = cold
         self._name = config.name
@@ -266,7 +266,7 @@ class Coordinator:
                 if self._balancing is not None:
                     self._balancing.tick()
                 self._conditions.tick()
-                self._health.tick()
+                self.health.tick()
             case _:
                 pass
         if shared.holds_publishers:
@@ -285,7 +285,7 @@ class Coordinator:
         record = self._shared.records[peer]
         match message:
             case Heartbeat(counters):
-                self._health.counted(record.counters, counters)
+                self.health.counted(record.counters, counters)
                 record.counters = counters
             case Report():
                 record.measured_before, record.measured = record.measured, message
@@ -355,12 +355,12 @@ class Coordinator:
         document["drains"] = self.drains.all_progress()
         if sinks := self.sinks.answer()["sinks"]:
             document["sinks"] = sinks
-        document["health"] = msgspec.to_builtins(self._health.faults(document))
+        document["health"] = msgspec.to_builtins(self.health.faults(document))
         return document | {"environment": self.environment} if self.environment else document
 
     def faults(self) -> list[Fault]:
         """Return the health verdict, which is also the key `health` of the status."""
-        return self._health.faults(self._status.document(self.process, self.metrics_address))
+        return self.health.faults(self._status.document(self.process, self.metrics_address))
 
     def observed(self) -> Observed:
         """Return a snapshot of the cluster for the autoscaler."""

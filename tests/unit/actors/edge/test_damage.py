@@ -36,6 +36,16 @@ async def test_a_damaged_file_is_moved_aside_and_reported_and_the_site_is_served
 
 
 @conversation
+async def test_an_edge_without_an_upstream_is_unhealthy_until_the_damaged_file_is_deleted(tmp_path):
+    (tmp_path / "coordinator.db").write_bytes(bytes(4096))
+    async with edge_broker(tmp_path) as home:
+        (fault,) = home.coordinator.faults()
+        assert "coordinator.db.damaged-1 was damaged" in fault.text
+        (tmp_path / "coordinator.db.damaged-1").unlink()
+        assert not home.coordinator.faults()
+
+
+@conversation
 async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(tmp_path):
     async with edge_broker(tmp_path / "city") as city, connect(city.url) as app:
         readings = await app.subscribe("exists n")
