@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.config.ngsi import RECORD_ATTRIBUTES
 from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
 from cluster.uplink.ends import Arrival
@@ -25,8 +26,6 @@ from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retentio
 TOPIC = "topic"
 STAMPED = ("edge.", "origin.")
 """The prefixes of the attribute names that an uplink may add."""
-LOCAL_STATE = frozenset({"ngsi.subscription", "ngsi.writer"})
-"""The attributes of the publications in which a service keeps its own state. Those stay in their cluster."""
 NOTICE = "notice"
 """The label of a withdrawal that is no MQTT message. It is applied upstream, but is not a reading to send or count."""
 KEYLESS = "keyless"
@@ -67,8 +66,8 @@ class Route:
     def incoming(self, arrival: Arrival) -> Reading | None:
         """Return the reading to store, or None if it is not to be forwarded."""
         reading = reading_of(arrival)
-        if not reading.attributes.keys().isdisjoint(LOCAL_STATE):
-            return None
+        if not reading.attributes.keys().isdisjoint(RECORD_ATTRIBUTES):
+            return None  # the NGSI server's state stays in its cluster, even if a filter upstream names it
         return reading if self.select is None else self.select(reading)
 
     def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:
