@@ -218,9 +218,12 @@ def _lines(panel: Panel) -> timeseries.Panel:
 
 
 def _number(panel: Panel) -> stat.Panel:
-    del panel
+    # Without this mapping, "no data" would have the colour of the lowest threshold, which is often green.
+    empty = models.ValueMappingResult(text=panel.empty, color="text")
+    options = models.DashboardSpecialValueMapOptions(models.SpecialValueMatch.NULL, empty)
     return (
         stat.Panel()
+        .mappings([models.SpecialValueMap(options)])
         .reduce_options(common_builders.ReduceDataOptions().calcs(["lastNotNull"]))
         .graph_mode(common.BigValueGraphMode.NONE)
         .color_mode(common.BigValueColorMode.VALUE)

@@ -88,6 +88,9 @@ def test_grafanas_own_model_takes_it_and_loses_nothing(path: Path) -> None:
 def test_a_number_is_never_stale(path: Path) -> None:
     numbers = [one for one in load(path)["panels"] if one["type"] == "stat"]
     assert all(target["instant"] and not target["range"] for one in numbers for target in one["targets"])
+    for one in numbers:
+        (mapping,) = one["fieldConfig"]["defaults"]["mappings"]
+        assert (mapping["options"]["match"], mapping["options"]["result"]["color"]) == ("null", "text")
 
 
 def mistyped(value: Any, where: str) -> typing.Iterator[str]:
