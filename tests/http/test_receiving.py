@@ -117,8 +117,10 @@ async def test_partial_accepts_an_incomplete_past(tmp_path):
         await api.post("publish", {"n": 0})
         assert "partial" in (await api.get("latest", 422, since="1h", per="n"))["error"]
         assert len((await api.get("latest", since="1h", per="n", partial="true"))["readings"]) == 1
-        async with api.events(since="1h", partial="true") as stream:
-            assert await stream.values("n", 1) == [0]
+        for last_id in ("", str(time.time())):
+            async with api.events(last_id=last_id, since="1h", partial="true") as stream:
+                events = dict([await stream.next(), await stream.next()])
+                assert (events["message"]["attributes"], events["gap"]["code"]) == ({"n": 0}, "incomplete")
         assert "needs since" in (await api.get("events", 400, partial="true"))["error"]
 
 

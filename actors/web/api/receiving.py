@@ -160,16 +160,24 @@ class Receiving:
         self, stream: Subscription, request: web.Request, response: web.StreamResponse, caller: Caller
     ) -> None:
         """Write the notifications as events until the subscription ends."""
-        loop = asyncio.get_running_loop()
+        loop, gaps = asyncio.get_running_loop(), 0
+
+        async def report_gaps() -> None:
+            nonlocal gaps
+            if gaps < (gaps := stream.dropped.get("incomplete", 0)):
+                await _write(response, _event("gap", Problem("a part of the past is not stored", "incomplete")))
+
         while True:
             due_s, is_idle = loop.time() + HEARTBEAT_S, stream._is_live
             while loop.time() < due_s:
                 if request.transport is None:
                     raise ConnectionResetError("the caller has disconnected")
+                await report_gaps()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(min(due_s, loop.time() + POLL_S)):
                         batch = await stream.take(256)
                     if not batch:
+                        await report_gaps()
                         return
                     is_idle = False
                     await _write(response, b"".join(map(_notification_event, batch)))
