@@ -213,6 +213,28 @@ def test_a_subscription_that_changes_during_an_outage_misses_nothing(tmp_path, m
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("before", "after"), [({}, OUTPUT), (OUTPUT, {})])
+def test_turning_the_output_on_or_off_during_an_outage_misses_and_repeats_nothing(tmp_path, before, after):
+    async def scenario():
+        async with Receiver(lambda _: 503) as receiver:
+            for n, output in enumerate((before, after)):
+                async with (
+                    edge_broker(tmp_path, sinks={"a": hook(receiver)}, output=output) as broker,
+                    running(broker, "a") as sink,
+                ):
+                    await publish(broker, numbered(n, n + 1))
+                    await until(lambda sink=sink: sink.progress.state == "retrying")
+                    if n == 1:
+                        receiver.respond = lambda _: 200
+                        await until(lambda sink=sink: not sink.has_previous_filter)
+                        await publish(broker, numbered(2, 3))
+                        await until(lambda: 2 in receiver.numbers)
+        assert receiver.numbers == [0, 1, 2]
+
+    asyncio.run(scenario())
+
+
 def test_the_permission_of_a_sinks_user_applies(tmp_path):
     write_users(tmp_path, ana={"receive": "n < 2 or n == 9"}, sensor={"publish": "all"})
     for name in ("ana", "wrong"):
