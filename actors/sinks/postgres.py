@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -33,6 +34,8 @@ from cluster.timestamps import unambiguous_seconds_at
 
 WRITE_S = 120.0
 """The time limit for a transaction. A suspended server still acknowledges keep-alives, also after a failover."""
+PARTITION_S = 86_400.0
+"""The age up to which a row waits for its partition."""
 BUILT_IN_COLUMNS = {"time": "timestamptz", "publisher": "text", "sequence": "bigint"}
 CONNECTION_DEFAULTS = {
     "application_name": "kittiwake-sink",
@@ -123,7 +126,7 @@ class PostgresDestination(Destination):
                     await self._insert(connection, table, new)
                 except psycopg.Error as error:
                     has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
-                    raise self._blame(error, table, has_broken)(_describe(error)) from error
+                    raise self._blame(error, table, new, has_broken)(_describe(error)) from error
                 await ledger.record(connection, new)
         check_replicated(self._notices)
         if not self._is_trial:  # only now, because a rollback also removes the tables that the transaction created
@@ -138,12 +141,17 @@ class PostgresDestination(Destination):
             for notification in batch:
                 await copy.write_row(self._row(notification))
 
-    def _blame(self, error: psycopg.Error, table: Table, has_broken: bool) -> type[DeliveryError]:
+    def _blame(
+        self, error: psycopg.Error, table: Table, batch: Sequence[Notification], has_broken: bool
+    ) -> type[DeliveryError]:
         """Classify an error that occurred while rows were sent, on a connection that had just worked."""
         if error.diag.source_function == "ExecFindPartition":
-            # No row has a partition until an operator adds it, unless the key is a device's value, which may be wrong.
+            # An operator will add the partition for the present, and all rows need it. Nobody adds one for an old row
+            # or a device's wrong value, which must not hold up the others.
             is_by_own_time = table.partition_key == 'RANGE ("time")' and "time" not in self._named
-            return DeliveryError if is_by_own_time else SuspectError
+            times = (one.at if one.number else one.time for one in batch)
+            is_present = all(abs(time.time() - at) < PARTITION_S for at in times)
+            return DeliveryError if is_by_own_time and is_present else UndeliverableError
         if isinstance(error, ROW_ERRORS) or error.diag.source_function == "ExecWithCheckOptions":  # a row policy
             return UndeliverableError
         return SuspectError if has_broken else DeliveryError
@@ -157,10 +165,11 @@ class PostgresDestination(Destination):
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
         for name, converters in self._named.items():
-            value = rest.pop(name, None)
-            if type(value) is str:
+            value: Any = rest.pop(name, None)
+            kind = type(value)
+            if kind is str and "\0" in value:
                 value = value.replace("\0", "")
-            row.append(converters[type(value)](value) if type(value) in converters else value)
+            row.append(converters[kind](value) if kind in converters else value)
         row.append(_as_json(rest))
         return row
 

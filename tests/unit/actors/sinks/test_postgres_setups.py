@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import time
 from pathlib import Path
 
 import pytest
 from yarl import URL
 
-from actors.sinks.consumer import DeliveryError, SuspectError, UndeliverableError
+from actors.sinks.consumer import DeliveryError, UndeliverableError
 from actors.sinks.postgres import PostgresDestination
 from bench.common.servers import PostgresServer, find_program, serving, unused_port
 from cluster.config.sinks import PostgresSink
@@ -58,11 +59,19 @@ def test_the_manuals_grants_suffice_also_under_row_level_security(store_url):
     assert query(store_url, "SELECT temp FROM readings ORDER BY 1") == [(1,), (2,), (4,), (5,)]
 
 
-@pytest.mark.parametrize(("key", "kind"), [("time", DeliveryError), ("n", SuspectError)])
-def test_a_missing_partition_is_no_refusal(store_url, key, kind):
+@pytest.mark.parametrize(
+    ("key", "age_s", "kind"),
+    [("time", 0, DeliveryError), ("time", 10**6, UndeliverableError), ("n", 0, UndeliverableError)],
+)
+def test_only_the_missing_partition_of_the_present_is_an_outage(store_url, key, age_s, kind):
     query(store_url, f"CREATE TABLE r (time timestamptz, n bigint) PARTITION BY RANGE ({key})")
-    with pytest.raises(DeliveryError, match="no partition") as caught:
-        asyncio.run(write(store_url, batch(1, 9)))
+
+    async def scenario():
+        async with destination(store_url) as sink:
+            await sink.write(batch(1, 9, time_us=int(time.time() - age_s) * 10**6))
+
+    with pytest.raises((DeliveryError, UndeliverableError), match="no partition") as caught:
+        asyncio.run(scenario())
     assert type(caught.value) is kind
 
 
