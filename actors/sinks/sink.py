@@ -93,7 +93,7 @@ class SinkRunner:
         settings = self._settings
         facts = {"kind": settings.kind, "filter": settings.filter, "client_id": client_id_of(self._name, settings)}
         row = {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
-        row |= {"signature": sink_signature(self._name, settings), "has_queue": self._has_queue}
+        row |= {"signature": sink_signature(self._name, settings, self._config), "has_queue": self._has_queue}
         if row["state"] in ("starting", "failed"):  # without a consumer, assume that notifications wait
             row["stalled_s"] = time.monotonic() - self._failing[0]
         if row.get("last_loss") is not None:

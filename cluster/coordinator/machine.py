@@ -158,7 +158,7 @@ class Coordinator:
         self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
-        self.sinks = SinkReports(shared, config.sinks)
+        self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.health = HealthWatch(shared, self.sinks, self._gate)

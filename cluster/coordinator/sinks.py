@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.config import Config
 from cluster.config.sinks import Sink
 from cluster.coordinator.shared import SharedState
 from cluster.metrics.catalogue import SINKS
@@ -17,9 +18,10 @@ SILENT_MS = 15_000
 """After this long without a report, the sinks count as down."""
 
 
-def sink_signature(name: str, sink: Sink) -> str:
+def sink_signature(name: str, sink: Sink, config: Config) -> str:
     """Return a digest of the settings that decide what a sink's queue collects."""
-    return hashlib.sha256(repr((name, sink.user, sink.policy, sink.subscription)).encode()).hexdigest()[:32]
+    settings = name, sink.user, sink.policy, sink.subscription, config.output.path is not None
+    return hashlib.sha256(repr(settings).encode()).hexdigest()[:32]
 
 
 class Report(msgspec.Struct):
@@ -30,11 +32,11 @@ class Report(msgspec.Struct):
 
 
 class SinkReports:
-    def __init__(self, shared: SharedState, sinks: Mapping[str, Sink]) -> None:
+    def __init__(self, shared: SharedState, config: Config) -> None:
         self._shared = shared
         rows = {
-            name: {"state": "starting" if one.enabled else "disabled", "signature": sink_signature(name, one)}
-            for name, one in sinks.items()
+            name: {"state": "starting" if one.enabled else "disabled", "signature": sink_signature(name, one, config)}
+            for name, one in config.sinks.items()
         }
         self._report = Report("", rows)
         self._heard_ms = 0

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from actors.cli import main
 from actors.edge.broker import single_process_broker
-from actors.edge.control import UplinkReport, serving_uplink
-from actors.links.health import links_directory
+from actors.edge.control import SOCKET_FILE, UplinkReport, serving_uplink
+from actors.links.health import links_directory, with_link_faults
 from actors.web.console.overview import cluster_screen
 from actors.web.console.watch import ClusterWatch
 from cluster import connect, health
@@ -76,6 +76,21 @@ async def test_publishers_wait_for_a_new_or_changed_sink_but_not_for_its_destina
 
 
 @conversation
+async def test_publishers_wait_for_a_sink_whose_queue_needs_an_output_that_is_gone(tmp_path):
+    async with Receiver() as hook:
+        sinks = {"chat": {"filter": "exists n", "webhook": {"url": hook.url}}}
+        for n, output in enumerate(({"output": {"path": "out"}}, {})):
+            config = edge_config(tmp_path, sinks=sinks, **output)
+            async with single_process_broker(config, awaited=[start_gate.SINKS]) as broker:
+                sent = asyncio.create_task(publish(broker, [{"n": n}]))
+                await until(lambda: broker.coordinator.status()["sessions"])
+                assert texts(broker) == ["publishers wait for sink chat to subscribe"]
+                async with reporting(broker):
+                    await sent
+                    await until(lambda n=n: n in hook.numbers)
+
+
+@conversation
 async def test_a_sink_that_cannot_subscribe_is_given_up_and_reported(tmp_path):
     login = {"user": "ana", "password_file": str(tmp_path / "missing")}
     async with broker_with(tmp_path, "http://127.0.0.1:9/", **login) as broker, reporting(broker):
@@ -112,6 +127,11 @@ async def test_the_status_and_the_console_include_the_links_of_the_cluster(tmp_p
             await stack.enter_async_context(serving_uplink(directory, None, lambda: stalled))
         (fault,) = (await ClusterWatch(lambda: broker.admin).cluster())["findings"]
         assert "Link to there has made no progress" in fault["text"]
+        await stack.aclose()
+        status = broker.coordinator.status()
+        assert not with_link_faults(status)["health"]
+        (links_directory() / f"{status['id']}-to-there" / SOCKET_FILE).touch()
+        assert "was killed" in with_link_faults(status)["health"][0]["text"]
 
 
 @conversation
