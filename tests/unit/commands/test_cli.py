@@ -610,7 +610,10 @@ def test_status(document: dict[str, Any], code: int, admin: FakeAdmin) -> None:
     admin.document = document
     result = kittiwake("status", "--json")
     assert result.exit_code == code
-    assert json.loads(result.stdout) == document | {"machine_loss": {"is_safe": False, "risks": {"one_machine": ANY}}}
+    shown = json.loads(result.stdout)
+    assert bool(shown.pop("health")) == bool(code)
+    loss = {"is_safe": False, "risks": {"one_machine": ANY}}
+    assert shown == document | {"file_differences": [], "machine_loss": loss}
     assert kittiwake("status").exit_code == code
 
 
