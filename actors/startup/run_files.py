@@ -152,8 +152,7 @@ def read_run_file(config: Config) -> RunFile:
         raise KittiwakeError(f"{path} is unreadable: {error}") from error
 
 
-def listed_directories() -> list[Path]:
-    """Return the data directories of this user's running clusters, and of those that ended without a clean stop."""
+def running() -> list[Running]:
     paths = {run_path(load_config(None)).absolute()}  # older versions create no link
     with contextlib.suppress(OSError):
         for link in links().iterdir():
@@ -161,11 +160,7 @@ def listed_directories() -> list[Path]:
                 paths.add(link.readlink())
             else:
                 link.unlink(missing_ok=True)
-    return [path.parent for path in sorted(paths)]
-
-
-def running() -> list[Running]:
-    found = [one for directory in listed_directories() if (one := running_at(directory)) is not None]
+    found = [one for path in sorted(paths) if (one := running_at(path.parent)) is not None]
     return sorted(found, key=lambda one: (one.run.name, one.config.data_directory))
 
 

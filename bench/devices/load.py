@@ -9,7 +9,6 @@ import asyncio
 import gc
 import time
 from functools import partial
-from itertools import chain
 from multiprocessing.connection import Connection
 
 import msgspec
@@ -40,7 +39,6 @@ class DeviceReading(msgspec.Struct, gc=False):
 
 
 _decode = msgspec.json.Decoder(DeviceReading).decode
-_decode_list = msgspec.json.Decoder(list[DeviceReading]).decode
 
 
 def reading(due_s: float, no2: int) -> bytes:
@@ -52,7 +50,7 @@ async def connect_all(clients: list[DeviceClient], port: int) -> None:
         await asyncio.gather(*(client.connect(port) for client in clients[begin : begin + CONNECTING]))
 
 
-async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, batch: int, pipe: Connection) -> None:
+async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
     clients = [kind(f"device-{number}", qos) for number in range(count)]
     await connect_all(clients, port)
     gc.disable()
@@ -62,12 +60,7 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, ba
         begun_s, sent = time.monotonic(), 0
         while sent < total:
             due = min((time.monotonic() - begun_s) * rate, total)
-            while batch > 1 and sent < (end := min(sent + batch, total)) <= due:
-                client = clients[sent // batch % count]
-                readings = (reading(begun_s + one / rate, one * STRIDE % VALUES) for one in range(sent, end))
-                client.transport.write(client.publication(b"[%b]" % b",".join(readings), 0))
-                sent = end
-            while batch == 1 and sent < due:
+            while sent < due:
                 client, no2 = clients[sent % count], sent * STRIDE % VALUES
                 client.transport.write(client.publication(reading(begun_s + sent / rate, no2), no2))
                 sent += 1
@@ -78,13 +71,13 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, ba
         pipe.send(left)
 
 
-def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection, *, batch: int = 1) -> None:
+def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
     """Run the process that simulates the publishing devices, controlled through `pipe`.
 
     For each (rate, count) that it receives, it publishes that many readings and replies with the number left
-    unacknowledged. With a `batch` above 1, each message is a JSON list of that many readings.
+    unacknowledged.
     """
-    run(_devices(kind, port, count, qos, batch, pipe))
+    run(_devices(kind, port, count, qos, pipe))
 
 
 class DeviceTally:
@@ -98,8 +91,7 @@ class DeviceTally:
     def take(self, wanted: range, payloads: list[bytes]) -> None:
         """Record the payloads received by a subscriber whose filter is the range `wanted`."""
         now_s = time.monotonic()
-        is_batched = payloads[0].startswith(b"[")
-        for reading in chain.from_iterable(map(_decode_list, payloads)) if is_batched else map(_decode, payloads):
+        for reading in map(_decode, payloads):
             if reading.no2 in wanted:
                 self.wrong += reading.due in self.delays
                 self.delays[reading.due] = now_s - reading.due

@@ -74,7 +74,8 @@ def _check(form: NormalForm) -> None:
             elif isinstance(atom, Pattern):
                 if atom.operator not in patterns.OPERATORS:
                     raise ValueError(f"operator {atom.operator!r}")
-                patterns.check_pattern(atom.operator, atom.text)
+                if atom.operator == "like":
+                    patterns.check_like(atom.text)
             elif isinstance(atom, Near):
                 numbers = (atom.centre_latitude, atom.centre_longitude, atom.metres)
             elif isinstance(atom, InPolygon):

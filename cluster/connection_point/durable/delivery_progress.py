@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import NamedTuple
 
 from cluster.config import Durable, Flow
@@ -149,10 +148,8 @@ class DeliveryProgress:
                 break
             self.ready.popleft()
             if guard is not None and not _admits(guard, entry):
-                if not (part := guard.permitted_part(entry.payload)):
-                    withheld.append(entry)
-                    continue
-                entry = replace(entry, payload=part)
+                withheld.append(entry)
+                continue
             cost = entry.size
             self._used += 1
             self._used_bytes += cost
