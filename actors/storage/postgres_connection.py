@@ -66,7 +66,8 @@ class PrimaryConnection(psycopg.Connection[Any]):
                 cursor = self._pipelined(statements)
         finally:
             self.remove_notice_handler(record)
-        check_replicated(notices)
+        if "SyncRepWaitForLSN" in notices:  # after pg_cancel_backend, PostgreSQL only warns and reports success
+            raise psycopg.OperationalError("the commit's wait for the synchronous standby was cancelled")
         return [] if cursor.description is None else cursor.fetchall()
 
     def _pipelined(self, statements: Sequence[Statement]) -> psycopg.Cursor[Any]:
@@ -101,7 +102,7 @@ class PrimaryConnection(psycopg.Connection[Any]):
                 ready = yield wanted
                 if not ready and time.monotonic() > due_s:
                     if self._server is None or self._has_new_primary():
-                        hang_up(self)
+                        self._hang_up()
                     due_s = time.monotonic() + OVERDUE_S
                 wanted = steps.send(ready)
         except StopIteration as done:
@@ -115,14 +116,7 @@ class PrimaryConnection(psycopg.Connection[Any]):
         except psycopg.Error:
             return False
 
-
-def check_replicated(notices: Sequence[str | None]) -> None:
-    """Raise psycopg.Error if a commit may have missed the synchronous standby, given its notices' source functions."""
-    if "SyncRepWaitForLSN" in notices:  # after pg_cancel_backend, PostgreSQL only warns and reports success
-        raise psycopg.OperationalError("the commit's wait for the synchronous standby was cancelled")
-
-
-def hang_up(connection: psycopg.BaseConnection[Any]) -> None:
-    """Make the call in progress fail like any call whose connection is lost."""
-    with socket.socket(fileno=os.dup(connection.fileno())) as duplicate, contextlib.suppress(OSError):
-        duplicate.shutdown(socket.SHUT_RDWR)
+    def _hang_up(self) -> None:
+        """Make the call in progress fail like any call whose connection is lost."""
+        with socket.socket(fileno=os.dup(self.fileno())) as duplicate, contextlib.suppress(OSError):
+            duplicate.shutdown(socket.SHUT_RDWR)

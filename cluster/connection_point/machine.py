@@ -390,5 +390,4 @@ class ConnectionPoint:
             **parts.folds.gauges(),
             **parts.replays.gauges(),
             **parts.interest.gauges(),
-            **self._conditions.gauges(),
         }

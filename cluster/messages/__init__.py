@@ -169,7 +169,6 @@ from cluster.messages.interest import (
 )
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.messages.membership import (
-    AdmitPublishers,
     ClientsMoved,
     Drain,
     Emptied,
@@ -325,7 +324,6 @@ __all__ = [
     "AboutSession",
     "AboutValid",
     "Acknowledge",
-    "AdmitPublishers",
     "AdoptOutput",
     "Again",
     "AnnouncedSource",

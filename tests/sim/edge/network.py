@@ -6,7 +6,6 @@ import contextlib
 import sqlite3
 from collections import deque
 from itertools import count
-from pathlib import Path
 
 from actors.uplink.outbox_file import SCHEMA, OutboxFile
 from cluster.config import config_from
@@ -128,7 +127,7 @@ class MemoryStore(OutboxFile):
     """The real SQL in memory. `fault` makes the next commit that changes anything fail: before, after or disk."""
 
     def __init__(self):
-        self._path = Path("outbox")
+        self._path = "outbox"
         self._database = sqlite3.connect(":memory:", isolation_level=None)
         self._database.executescript(SCHEMA)
         self.fault = None
@@ -136,9 +135,6 @@ class MemoryStore(OutboxFile):
 
     def lacks_space(self):
         return self.is_full
-
-    def _keep_ballast(self):
-        pass
 
     @contextlib.contextmanager
     def transaction(self):

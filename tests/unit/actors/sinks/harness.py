@@ -8,7 +8,6 @@ import json
 from typing import NamedTuple
 
 import msgspec
-import psycopg
 from aiohttp import web
 
 from actors.sinks.sink import SinkRunner
@@ -23,8 +22,6 @@ FAST_RETRY_S = (0.01, 0.05)
 class Request(NamedTuple):
     headers: dict
     body: bytes
-    target: str
-    transport: asyncio.Transport
 
     @property
     def attributes(self):
@@ -44,7 +41,7 @@ class Receiver:
         return [one.attributes["n"] for one in self.accepted]
 
     async def _handle(self, raw):
-        request = Request(dict(raw.headers), await raw.read(), raw.raw_path, raw.transport)
+        request = Request(dict(raw.headers), await raw.read())
         self.requests.append(request)
         response = self.respond(request)
         if asyncio.iscoroutine(response):
@@ -92,12 +89,6 @@ def numbered(*limits, **attributes):
 
 def letters(broker):
     return [json.loads(line) for line in pending_letters(read_dead_letters(broker.config))]
-
-
-def query(url, statement):
-    with psycopg.connect(url, autocommit=True) as connection:
-        cursor = connection.execute(statement)
-        return cursor.fetchall() if cursor.description else None
 
 
 def notification(position=1, time_us=1_700_000_000_000_000, **attributes):
