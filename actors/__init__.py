@@ -19,6 +19,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     startup/       checks before a start, the local Ray head, and the registry of running clusters
     launch.py      starts and stops a whole cluster (public)
     detached.py    starts, attaches to and stops a cluster that outlives `kittiwake up`
+    connecting.py  logs the cluster's own services in to it
     uplink/        the outbox on disk and the connections of an edge or a link
     edge/          a whole cluster in one process, without Ray
     links/         the process behind `kittiwake link`

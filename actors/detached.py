@@ -18,7 +18,7 @@ import msgspec
 from actors.commands.admin_client import open_admin
 from actors.launch import Broker, broker_of, init_ray, join_output, prepare_environment, start_cluster, with_policy
 from actors.logs import Info
-from actors.sinks.supervisor import NOT_STARTED, reloaded_sinks, wait_for_start
+from actors.sinks.supervisor import reloaded_sinks, wait_for_receivers
 from actors.startup.obstacles import check_start
 from actors.startup.progress import StepProgress
 from actors.startup.ray_facts import coordinator_actors, kill_actors
@@ -43,6 +43,7 @@ from actors.web.console.key import new_key
 from autoscaler.policy import ScalingPolicy
 from cluster.config import Config
 from cluster.config.changes import PAYLOAD_KEYS, changed_document, is_live
+from cluster.coordinator.start_gate import SINKS
 from cluster.errors import KittiwakeError
 from cluster.readings.devices import with_devices
 
@@ -83,8 +84,7 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
                 say(line)
         progress.step("waiting until the cluster serves")
         broker = await _serving(config)
-        if not await wait_for_start(broker.admin):  # a new sink misses what is published before it has subscribed
-            say(NOT_STARTED)
+        await wait_for_receivers(broker.admin, say)
         return broker
     finally:
         progress.done()
@@ -124,7 +124,7 @@ async def _start(
         await asyncio.to_thread(kill_actors)
         new_key(config)
         try:
-            await start_cluster(ray, config, [], fresh, policy, None, progress)
+            await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
         except BaseException:
             await asyncio.to_thread(kill_actors)
             if (failed := read_record(store)) is not None:

@@ -107,7 +107,7 @@ class Broker:
 
 @contextlib.asynccontextmanager
 async def launch(
-    config: Config, *, fresh: bool = False, say: Callable[[str], None] | None = None
+    config: Config, *, fresh: bool = False, say: Callable[[str], None] | None = None, awaited: Sequence[str] = ()
 ) -> AsyncIterator[Broker]:
     """Start Ray, or connect to the configured Ray cluster, and start all processes. Leaving the context stops them.
 
@@ -118,6 +118,7 @@ async def launch(
         say: Called, from any thread, with a message for each step that takes over two seconds and for each deviation
             from the configuration. If given, log lines about dead processes are hidden, and the caller must report
             them.
+        awaited: The receivers that the caller will run, for which publishers wait (`coordinator/start_gate.py`).
 
     Raises:
         ConfigError: The scaling policy, the users file or the ports are invalid.
@@ -151,7 +152,7 @@ async def launch(
         # Import in a thread, so that the event loop can still handle signals.
         ray: Any = await asyncio.to_thread(importlib.import_module, "ray")
         with ray_output(show_deaths=say is None):
-            async with _launched(ray, config, fresh, policy, users, progress) as broker:
+            async with _launched(ray, config, fresh, policy, users, progress, awaited) as broker:
                 progress.done()
                 yield broker
     finally:
@@ -160,7 +161,13 @@ async def launch(
 
 @contextlib.asynccontextmanager
 async def _launched(
-    ray: Any, config: Config, fresh: bool, policy: ScalingPolicy | None, users: UsersFile | None, progress: StepProgress
+    ray: Any,
+    config: Config,
+    fresh: bool,
+    policy: ScalingPolicy | None,
+    users: UsersFile | None,
+    progress: StepProgress,
+    awaited: Sequence[str],
 ) -> AsyncIterator[Broker]:
     await init_ray(ray, config)
     actors: list[Any] = []
@@ -169,7 +176,7 @@ async def _launched(
     keeping: asyncio.Task[None] | None = None
     joining = asyncio.create_task(asyncio.to_thread(join_output, config))
     try:
-        broker, run = await start_cluster(ray, config, actors, fresh, policy, users, progress)
+        broker, run = await start_cluster(ray, config, actors, fresh, policy, users, progress, awaited)
         write_run_file(config, run)
         await joining
         up = True
@@ -301,6 +308,7 @@ async def start_cluster(
     policy: ScalingPolicy | None,
     users: UsersFile | None,
     progress: StepProgress,
+    awaited: Sequence[str] = (),
 ) -> tuple[Broker, RunFile]:
     """Start the coordinator on a connected Ray, and wait until the cluster serves. Raises KittiwakeError.
 
@@ -336,7 +344,7 @@ async def start_cluster(
                 first[-1][1].begin.remote()
         patience_s = config.ray.start_timeout_s
         async with asyncio.timeout(patience_s):
-            address = await coordinator.start.remote(fresh, first)
+            address = await coordinator.start.remote(fresh, first, awaited)
         run = RunFile(
             config.name, os.getpid(), address[0], address[1], secret.hex(), [], settings=msgspec.to_builtins(config)
         )

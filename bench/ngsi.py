@@ -23,8 +23,8 @@ from typing import Any
 
 from aiohttp import web
 
+from actors.connecting import local_client
 from actors.launch import launch
-from actors.web.connecting import local_client
 from bench.common.environment import environment
 from bench.common.servers import LOOPBACK
 from bench.http_api import READING, flow, measure_target, run_command

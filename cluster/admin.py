@@ -325,6 +325,14 @@ class Admin:
         """
         return await self._request("sinks", {"report": report})
 
+    async def _receivers(self, uplink: Sequence[object] | None = None) -> Document:
+        """Return whether a starting cluster `holds` its publishers, and which receivers are `waiting` or `missed`.
+
+        Args:
+            uplink: The flows of the uplink, which only the launcher gives, once the uplink has subscribed.
+        """
+        return await self._request("receivers", {"uplink": uplink})
+
     async def _count_failed_logins(self, counts: dict[str, int]) -> None:
         """Add the logins that an HTTP server has refused, by error code, to the coordinator's metrics."""
         await self._request("failed_logins", counts)

@@ -19,6 +19,7 @@ CHUNK_S = 1200
 """The time after which a range of seeds counts as hanging."""
 LINES_SHOWN = 30
 RELEASE_TESTS = "tests/live/test_releases.py"
+START_TESTS = "tests/live/test_ready.py"
 
 
 class Simulator(NamedTuple):
@@ -88,7 +89,8 @@ def run_releases() -> bool:
 
 PARTS = {
     "seeds": run_seeds,
-    "slow": lambda _: run_pytest("-m", "slow", "--ignore", RELEASE_TESTS),
+    "slow": lambda _: run_pytest("-m", "slow", "--ignore", RELEASE_TESTS, "--ignore", START_TESTS),
+    "starts": lambda _: run_pytest("-m", "slow", START_TESTS),
     "releases": lambda _: run_releases(),
 }
 
@@ -97,7 +99,7 @@ PARTS = {
 @click.argument("parts", nargs=-1, type=click.Choice(list(PARTS)))
 @click.option("--first", type=int, default=lambda: random.randrange(10**6, 10**9), help="The first seed; else random.")
 def main(parts: tuple[str, ...], first: int) -> None:
-    """Run the named parts, or all: fresh seeds, the slow tests, and the programs and data of earlier releases."""
+    """Run the named parts, or all: fresh seeds, the slow tests, repeated first starts, and earlier releases."""
     results = []
     for part in parts or PARTS:
         began = time.monotonic()

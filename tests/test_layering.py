@@ -24,7 +24,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
     ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts", "files"),
-    ("wire", "yaml_lines", "past"),
+    ("wire", "yaml_lines", "past", "failure_policy", "health"),
     ("language",),
     ("folding",),
     ("conditions", "payloads", "interest"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import shutil
 import sqlite3
 import time
@@ -61,10 +62,11 @@ def restore_backup(file: Path, directory: Path) -> Index:
 
 
 def _record_gap(directory: Path) -> None:
-    """Record that the matched output lacks whatever the original cluster accepted after the backup.
+    """Record that the cluster lacks whatever the original accepted after the backup.
 
     The manifests report the gap to subscriptions that resume. New subscriptions also check `stored_since`, which the
-    coordinator sets again at its next start, so for them the gap lasts until then.
+    coordinator sets again at its next start, so for them the gap lasts until then. A new `lineage` makes uplinks and
+    links send their retained values again.
     """
     disk = LocalDisk(directory / OUTPUT_FOLDER)
     for slot in slots_in(disk):
@@ -75,8 +77,10 @@ def _record_gap(directory: Path) -> None:
         # A CoordinatorStore would raise the format number, which is left to the cluster's start.
         with contextlib.closing(sqlite3.connect(store_path(directory))) as database, database:
             for (data,) in database.execute("SELECT data FROM memory").fetchall():
-                if (state := decode_state(data)).note_output(None, 0):
-                    database.execute("UPDATE memory SET data = ?", (encode_state(state),))
+                state = decode_state(data)
+                state.note_output(None, 0)
+                state.lineage = secrets.token_hex(8)
+                database.execute("UPDATE memory SET data = ?", (encode_state(state),))
 
 
 def _check_empty(directory: Path, *ignored: str) -> None:

@@ -211,7 +211,7 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
     from actors.launch import launch
     from actors.reloading import reloading
-    from actors.sinks.supervisor import running_sinks
+    from actors.sinks.supervisor import starting_sinks
     from actors.web.addresses import address_lines
     from actors.web.child import web_child
     from actors.web.listening import check_page
@@ -220,13 +220,15 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
     check_page(config)
     keep_ray_lean()
     async with (
-        launch(config, fresh=fresh, say=report) as broker,
-        web_child(config, report) as page,
+        launch(config, fresh=fresh, say=report, awaited=site.receivers) as broker,
         contextlib.AsyncExitStack() as stack,
     ):
         signals.arm()
+        # Publishers wait for the receivers, so these start before the web process.
         await stack.enter_async_context(site.running(report))
-        await stack.enter_async_context(running_sinks(config, report))
+        wait_for_sinks = await stack.enter_async_context(starting_sinks(config, report))
+        page = await stack.enter_async_context(web_child(config, report))
+        await wait_for_sinks()
         await stack.enter_async_context(reloading(config, file, report, None if page is None else page.update))
         place = short_path(config.directory) if config.store.url is None else "the store"
         _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")

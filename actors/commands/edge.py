@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
+from click.core import ParameterSource
 from msgspec.structs import replace
 
 from actors.commands.choosing import chosen_config, given_config
@@ -21,6 +22,7 @@ from actors.commands.running import run
 from actors.logs import Info, announce, logging_to_stderr, report
 from actors.startup.run_files import running
 from cluster.config import Config, load_config
+from cluster.health import faults_of, verdict_lines
 from cluster.uplink.settings import BrokerSettings
 
 if TYPE_CHECKING:
@@ -36,7 +38,8 @@ max_cut_option = click.option(
     type=DurationType(),
     default="1h",
     show_default=True,
-    help="The longest outage of the uplink that counts as healthy.",
+    callback=lambda ctx, _, value: None if ctx.get_parameter_source("max_cut") is ParameterSource.DEFAULT else value,
+    help="The longest outage that counts as healthy. Unless this is given, waiting readings limit it to a minute.",
 )
 retry_option = click.option(
     "--retry", is_flag=True, help="Queue them again, for example after the user's role has been changed."
@@ -129,7 +132,9 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
 
     config = site.config
     async with contextlib.AsyncExitStack() as stack:
-        started = single_process_broker(config, fresh=fresh, report=report, more_series=site.series)
+        started = single_process_broker(
+            config, fresh=fresh, report=report, more_series=site.series, awaited=site.receivers
+        )
         broker = await stack.enter_async_context(started)
         await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
@@ -158,17 +163,20 @@ def _uplink_directory(config_path: str | None) -> Path:
 @json_option
 @max_cut_option
 @click.pass_context
-def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: float) -> None:
+def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: float | None) -> None:
     """Show the uplink of the broker on this machine. `kittiwake status` shows the broker itself.
 
-    Exit code 1 if no uplink runs, if it has been cut for longer than --max-cut, if a reading was dropped or refused
-    within a day, or if there is a problem such as a full disk or invalid privacy rules.
+    Exit code 1 if no uplink runs, if waiting readings have made no progress for a minute, if it has been cut for longer
+    than --max-cut, if a reading was dropped or refused within a day, or if there is a problem such as a full disk or
+    invalid privacy rules.
     """
     from actors.edge.control import uplink_report
 
     found = uplink_report(_uplink_directory(config_path))
-    click.echo(msgspec.json.format(msgspec.json.encode(found)) if as_json else "\n".join(found.lines()))
-    ctx.exit(0 if found.is_healthy(max_cut) else 1)
+    faults = faults_of(found.flows("uplink"), max_cut)
+    document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(found) | {"health": faults}))
+    click.echo(document if as_json else "\n".join([*found.lines(), *verdict_lines(faults)]))
+    ctx.exit(1 if faults else 0)
 
 
 @edge.command(short_help="Print the last readings that have left.")

@@ -23,6 +23,7 @@ from cluster.config import Config, load_config
 from cluster.config.logs import LogSettings
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import FilterError
+from cluster.health import faults_of, verdict_lines
 from cluster.language import Filter, parse
 from cluster.links.directions import LinkOptions
 from cluster.readings.devices import with_devices
@@ -96,6 +97,8 @@ def link() -> None:
 )
 @click.option("--all", "sends_all", is_flag=True, help="Between clusters: forward readings even if nobody wants them.")
 @click.option("--prefix", default="", metavar="TEXT", help="Topic levels to put before each topic, such as madrid/.")
+@click.option("--remove-prefix", default="", metavar="TEXT", help="Topic levels to remove, before --prefix is added.")
+@click.option("--client-id", default="", help="For mqtt://: the client id. For --back-topic, -back is appended to it.")
 @click.option("--rules", type=_FILE, help="A YAML file whose section `privacy` decides what may leave the source.")
 @click.option("--payload-rules", type=_FILE, help="A cluster's YAML file, whose `mqtt` section decodes the payloads.")
 @click.option(
@@ -144,8 +147,9 @@ def run_link(from_url: str | None, to_url: str | None, metrics_port: int | None,
     except ValueError as error:
         raise click.UsageError(f"--outbox-{error}") from error
     options = LinkOptions(
-        **{key: given[key] for key in ("filter", "topics", "back_topics", "retained", "sends_all")},
+        **{key: given[key] for key in ("filter", "topics", "back_topics", "retained", "sends_all", "client_id")},
         prefix=given["prefix"] and given["prefix"].removesuffix("/") + "/",
+        removed_prefix=given["remove_prefix"] and given["remove_prefix"].removesuffix("/") + "/",
         mqtt_version=MQTT_VERSIONS[given["mqtt_version"]],
         session_s=int(given["session_expiry"]),
     )
@@ -180,7 +184,7 @@ async def _serve(settings: LinkSettings, metrics_port: int | None) -> None:
 def _directories(directory: str | None) -> list[Path]:
     """Return the given directory, or those of the links that run with their default directory or were killed."""
     from actors.edge.control import SOCKET_FILE
-    from actors.links.running import links_directory
+    from actors.links.health import links_directory
 
     found = [Path(directory)] if directory else sorted(one.parent for one in links_directory().glob(f"*/{SOCKET_FILE}"))
     if not found:
@@ -200,23 +204,28 @@ def _only(directory: str | None) -> Path:
 @json_option
 @max_cut_option
 @click.pass_context
-def status(ctx: click.Context, directory: str | None, as_json: bool, max_cut: float) -> None:
+def status(ctx: click.Context, directory: str | None, as_json: bool, max_cut: float | None) -> None:
     """Show the link with data in DIRECTORY, or all links of this user that have the default directory.
 
-    Exit code 1 if a link does not run, has been cut for longer than --max-cut, has lost a reading within a day, or has
-    a problem such as a full disk.
+    Exit code 1 if a link does not run, has made no progress with waiting readings for a minute, has been cut for longer
+    than --max-cut, has lost a reading within a day, or has a problem such as a full disk.
     """
-    from actors.edge.control import NoUplink, UplinkReport, uplink_report
+    from actors.edge.control import NoUplink, uplink_report
 
-    reports: dict[str, UplinkReport | None] = {}
+    documents: dict[str, dict[str, Any] | None] = {}
+    texts = []
     for one in _directories(directory):
         try:
-            reports[str(one)] = uplink_report(one)
+            found = uplink_report(one)
         except NoUplink:
-            reports[str(one)] = None
-    texts = ("\n".join([f"{name}:", *(one.lines() if one else ["not running"])]) for name, one in reports.items())
-    click.echo(msgspec.json.format(msgspec.json.encode(reports)) if as_json else "\n\n".join(texts))
-    ctx.exit(0 if all(one and one.is_healthy(max_cut) for one in reports.values()) else 1)
+            documents[str(one)], lines = None, ["not running"]
+        else:
+            faults = faults_of(found.flows("link"), max_cut)
+            documents[str(one)] = msgspec.structs.asdict(found) | {"health": faults}
+            lines = [*found.lines(), *verdict_lines(faults)]
+        texts.append("\n".join([f"{one}:", *lines]))
+    click.echo(msgspec.json.format(msgspec.json.encode(documents)) if as_json else "\n\n".join(texts))
+    ctx.exit(0 if all(one and not one["health"] for one in documents.values()) else 1)
 
 
 @link.command(short_help="Print the last readings that have left.")

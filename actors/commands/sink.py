@@ -68,6 +68,8 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
         lag = duration_text(one["lag_s"]) if one.get("lag_s") else "-"
         age = duration_text(max(0, time.time() - (one.get("last_failure") or 0)))
         error = f"{age} ago: {one['error']}" if one.get("error") else ""
+        if one.get("gaps"):  # a gap in the stored past, as after a restore, may or may not have had notifications
+            counts[-1] += f" and {plural(one['gaps'], 'gap')}"
         rows.append((name, one.get("kind", "-"), state, queued, lag, *counts, error))
     click.echo(json.dumps(sinks, indent=2) if as_json else table(rows) if sinks else "this cluster has no sinks")
     if any(one["state"] not in ("running", "disabled") for one in sinks.values()):
@@ -86,6 +88,7 @@ def test(name: str, reading: str, config_path: str | None) -> None:
     \b
     kittiwake sink test chat '{"truck": "T7", "temp": 9.5}' --config cluster.yaml
     """
+    from actors.sinks.consumer import UndeliverableError
     from actors.sinks.sink import open_destination
     from actors.sinks.supervisor import sinks_in_use
     from cluster.client import Notification
@@ -101,12 +104,14 @@ def test(name: str, reading: str, config_path: str | None) -> None:
         raise click.BadParameter(f"not a JSON object: {error}", param_hint="READING") from error
     example = Notification(("kittiwake-sink-test", time.time_ns(), time.time_ns() // 1000), 1, payload, (), 0, None, 1)
 
-    async def send(_: object) -> str | None:
+    async def send(_: object) -> None:
         async with open_destination(name, sinks[name], None) as destination:
-            return (await destination.write([example])).get(example.position)
+            try:
+                await destination.write([example])
+            except UndeliverableError as error:
+                raise CommandFailure(f"the destination refuses this reading: {error}") from error
 
-    if (rejection := run(send)) is not None:
-        raise CommandFailure(f"the destination refuses this reading: {rejection}")
+    run(send)
     click.echo(
         f"the destination of {name} accepted the example" + (", which was rolled back" * bool(sinks[name].postgres))
     )

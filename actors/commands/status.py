@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
@@ -26,6 +25,7 @@ from cluster.client.address import SCHEME, TLS_SCHEME
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.folding.skips import REASONS
+from cluster.health import faults_in, verdict_lines
 from cluster.quantities import duration_text
 
 ADDRESSES = 4
@@ -44,30 +44,33 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
 
     With ray.address, the status also lists the machines, and says whether any one of them may be lost now.
 
-    Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, or if a process is lost or
-    waiting for disk space or for the store.
+    Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, if a process is lost or
+    waiting for disk space or for the store, if data were lost recently, or if a sink, condition, uplink or link with
+    waiting data has made no progress for a minute. The last lines give each cause and the next step.
 
     \b
     kittiwake status
     kittiwake status --config mine.yaml --json
     """
+    from actors.links.health import with_link_faults
+
     config = chosen_config(config_path)
     path = file_of(config, config_path)
     if as_json:
-        document = run(lambda _: _read(config))
+        document = with_link_faults(run(lambda _: _read(config)))
         risks = loss_risks(config, document)
         document["file_differences"] = _differences(config, path)
         click.echo(json.dumps(document | {"machine_loss": {"is_safe": not risks, "risks": risks}}, indent=2))
     else:
         view = run(lambda _: _snapshot(config))
-        document = dict(view.status)
+        document = with_link_faults(view.status)
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
         for line in _differences(config, path):
             click.echo(line)
         if verbose:
             click.echo("\n" + describe(document))
-    is_healthy = document.get("state") == "serving" and not document.get("lost") and not waiting_lines(document)
-    ctx.exit(0 if is_healthy else 1)
+        click.echo("\n".join(verdict_lines(faults_in(document))))
+    ctx.exit(1 if document["health"] else 0)
 
 
 def _differences(config: Config, path: str | None) -> list[str]:
@@ -108,7 +111,6 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             f"data in {directory if config.store.url is None else 'the store'}",
             *page_lines(view.status),
             *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
-            *waiting_lines(view.status),
             *output_line(view.status, config),
             *retained_line(view.status),
             *sink_lines(view.status),
@@ -120,15 +122,12 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
 
 
 def sink_lines(document: Mapping[str, Any]) -> list[str]:
-    """Return a line for each sink that is not delivering, or has not delivered everything."""
-    lines = []
-    for name, one in document.get("sinks", {}).items():
-        lost = one.get("dead_letters", 0) + one.get("dropped", 0)
-        if lost or one["state"] not in ("running", "disabled"):
-            losses = f", and {plural(lost, 'notification')} went undelivered" if lost else ""
-            state = "has failed" if one["state"] == "failed" else f"is {one['state']}"
-            lines.append(f"sink {name} {state}{losses}; see `kittiwake sink list`")
-    return lines
+    """Return a line for each sink that is not running normally, also before that counts as a fault."""
+    return [
+        f"sink {name} {'has' if one['state'] == 'failed' else 'is'} {one['state']}; see `kittiwake sink list`"
+        for name, one in document.get("sinks", {}).items()
+        if one["state"] not in ("running", "disabled")
+    ]
 
 
 def uplink_line(config: Config) -> list[str]:
@@ -141,7 +140,7 @@ def uplink_line(config: Config) -> list[str]:
         return []
     except KittiwakeError as error:
         return [str(error)]
-    state = "is cut" if not found.up.connected else "is connected" if found.is_healthy(math.inf) else "has a problem"
+    state = "is connected" if found.up.connected else "is cut"
     return [f"the uplink to {found.destination} {state}; see `kittiwake edge status`"]
 
 
@@ -190,22 +189,6 @@ def mqtt_line(addresses: Sequence[str], config: Config) -> list[str]:
             f"MQTT clients connect to {'mqtts' if one.tls else 'mqtt'}://{host}:{one.port} (listener {one.label})"
         )
     return lines
-
-
-def waiting_lines(document: Mapping[str, Any]) -> list[str]:
-    """Return the lines that name the processes whose writes wait for disk space or for the store."""
-    processes = {"coordinator": document.get("coordinator", {})}
-    processes |= {f"{row['layer']} {row['slot']}": row.get("counters", {}) for row in document.get("members", [])}
-    headlines = {
-        "disk_full": "THE DISK IS FULL, waiting for space",
-        "store_unavailable": "THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL",
-        "output_storage_unavailable": "OBJECT STORAGE IS UNAVAILABLE, the matched output waits in the store",
-    }
-    return [
-        f"{headline}: {', '.join(waiting)}"
-        for gauge, headline in headlines.items()
-        if (waiting := [name for name, gauges in processes.items() if gauges.get(gauge)])
-    ]
 
 
 def output_line(document: Mapping[str, Any], config: Config) -> list[str]:

@@ -11,7 +11,7 @@ import contextlib
 import logging
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from actors.runtime.start import start_coordinator
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.obstacles import check_start
 from actors.startup.run_files import RunFile, mark_ending, remove_run_file, write_run_file
+from actors.storage.damage import damaged_files, replace_damaged_state
 from actors.storage.session_stores import delete_sessions
 from actors.storage.store import CoordinatorStore, store_path
 from actors.storage.users_file import UsersFile
@@ -31,7 +32,9 @@ from cluster.client.address import join_url, parse_address
 from cluster.config import Config
 from cluster.config.changes import with_changes
 from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.start_gate import UPLINK
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.health import damage_faults
 from cluster.index import warm
 from cluster.messages import COORDINATOR_PEER, Drain, Received
 from cluster.metrics.series import Series
@@ -58,7 +61,7 @@ class SingleProcessBroker:
         mqtt_addresses: The `host:port` of each connection point that accepts MQTT clients.
     """
 
-    def __init__(self, config: Config, store: CoordinatorStore) -> None:
+    def __init__(self, config: Config, store: CoordinatorStore, awaited: Sequence[str] = ()) -> None:
         self.config = config
         self.endpoints: list[str] = []
         self.mqtt_addresses: list[str] = []
@@ -66,7 +69,7 @@ class SingleProcessBroker:
         self._secret = secrets.token_bytes(32)
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         patient = replace(config, timing=replace(config.timing, role_lost_ms=NEVER_MS))
-        self.coordinator = Coordinator(patient, *store.read(), cold=True, awaits_users=True)
+        self.coordinator = Coordinator(patient, *store.read(), cold=True, awaits_users=True, awaited=awaited)
 
     @property
     def url(self) -> str:
@@ -150,6 +153,7 @@ async def single_process_broker(
     fresh: bool = False,
     report: Callable[[str], None] = log.warning,
     more_series: Callable[[], Iterator[Series]] = lambda: iter(()),
+    awaited: Sequence[str] = (),
 ) -> AsyncIterator[SingleProcessBroker]:
     """Start a broker on the running event loop. It resumes from the data directory. Leaving the context stops it.
 
@@ -157,6 +161,7 @@ async def single_process_broker(
         fresh: Discard the state of an earlier cluster.
         report: Receives messages about the users file.
         more_series: Returns metrics to serve together with the coordinator's.
+        awaited: The receivers that the caller will run, for which publishers wait (`coordinator/start_gate.py`).
 
     Raises:
         ConfigError: The configuration needs Ray, or the users file or the ports are invalid.
@@ -174,6 +179,8 @@ async def single_process_broker(
             raise KittiwakeError(f"{config.directory}: the coordinator of another cluster runs there")
         stack.callback(lock.release)
         stack.callback(remove_run_file, config)
+        if not fresh:
+            await asyncio.to_thread(replace_damaged_state, config.directory, config.output_folder)
         store = stack.enter_context(contextlib.closing(CoordinatorStore(store_path(config.directory), fresh=fresh)))
         if fresh:
             delete_sessions(config)
@@ -183,7 +190,9 @@ async def single_process_broker(
 
             stack.push_async_callback(asyncio.to_thread, seal_output, config, 0.0)
             stack.enter_context(join_output(config))
-        broker = SingleProcessBroker(config, store)
+        broker = SingleProcessBroker(config, store, awaited)
+        if UPLINK not in awaited and damaged_files(config.directory):  # otherwise the uplink reports them
+            broker.coordinator.health.host_faults = lambda: damage_faults(damaged_files(config.directory))
         await broker._start(users, more_series, stack)
         yield broker
 

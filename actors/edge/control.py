@@ -12,11 +12,14 @@ import os
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.errors import KittiwakeError
+from cluster.health import Flow
+from cluster.uplink.health import uplink_flow
 from cluster.uplink.reading import Reading
 from cluster.uplink.status import UplinkStatus, status_lines
 from cluster.uplink.store import DiskError
@@ -43,11 +46,15 @@ class UplinkReport(msgspec.Struct, frozen=True):
     problems: list[str]
     """The problems of the privacy rules."""
 
-    def is_healthy(self, max_cut_s: float) -> bool:
-        down = self.down
-        if down is not None and not down.source_connected and not self.up.connected:
-            down = msgspec.structs.replace(down, problems=[])  # it is the same outage, which `max_cut_s` limits
-        return not self.problems and all(one.is_healthy(max_cut_s) for one in (self.up, down) if one is not None)
+    def flows(self, kind: Literal["uplink", "link"]) -> list[Flow]:
+        """Return both directions, for the health verdict."""
+        up, down = uplink_flow(kind, f"to {self.destination}", self.up), self.down
+        flows = [replace(up, problems=[*self.problems, *up.problems])]
+        if down is not None:
+            if not down.source_connected and not self.up.connected:
+                down = replace(down, problems=[])  # it is the same outage, which the first flow reports
+            flows.append(uplink_flow(kind, f"from {self.destination}", down))
+        return flows
 
     def lines(self) -> list[str]:
         down = []

@@ -15,15 +15,16 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from actors.commands.admin_client import admin_of
+from actors.connecting import local_connector
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.edge.settings import EdgeSettings
 from actors.startup.run_files import read_run_file
 from actors.uplink.connection import Dialer
 from actors.uplink.gateway import OUTBOX_FILE, Gateway, running_gateway, topic_prefix
-from actors.web.connecting import local_connector
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.coordinator.start_gate import SINKS, UPLINK
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.language.printer import text_of
 from cluster.language.tree import member_of
@@ -39,6 +40,8 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 SUBSCRIBE_S = 10.0
 """How long the start waits for the uplink's local subscriptions."""
+REPORT_S = 2.0
+"""The interval at which the coordinator gets the uplink's part of the health verdict."""
 
 
 class Site:
@@ -67,6 +70,11 @@ class Site:
             Dialer.to(settings.upstream)
             config = replace(config, valid=replace(config.valid, forwarded=True))
             self.config = with_private_input_excluded(config, self._first_rules)
+
+    @property
+    def receivers(self) -> list[str]:
+        """The receivers that a launcher runs, for which the publishers of the starting broker must wait."""
+        return [SINKS] if self.settings.upstream is None else [SINKS, UPLINK]
 
     def privacy_compiler(self, salt: bytes) -> Callable[[PrivacySettings], Privacy]:
         payloads = payload_reader(with_devices(self.config))
@@ -131,6 +139,14 @@ class Site:
                     await up.subscribed()
             except TimeoutError:
                 raise KittiwakeError(f"the uplink cannot subscribe: {'; '.join(up.status().problems)}") from None
+
+            async def keep_reporting() -> None:
+                while True:  # the first report admits the publishers
+                    with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
+                        await admin._receivers(status().flows("uplink"))
+                    await asyncio.sleep(REPORT_S)
+
+            stack.callback(asyncio.create_task(keep_reporting()).cancel)
             for line in (f"forwarding to {upstream.url}; `kittiwake edge status` shows the uplink", *self._problems()):
                 report(line)
             for one, text in config.conditions.items():

@@ -16,23 +16,20 @@ from msgspec.structs import replace
 from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.links.brokers import Broker, broker_of, cluster_id
-from actors.startup.run_files import links
+from actors.links.health import links_directory
 from actors.uplink.connection import uptime_us
 from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
+from cluster.health import faults_of
 from cluster.links.directions import Direction, Link, LinkOptions
+from cluster.metrics.health import health_series
 from cluster.metrics.series import Series
 from cluster.mqtt.payloads import PayloadReader
 from cluster.uplink.metrics import uplink_series
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.reading import NoPrivacyRules, PrivacyRules
 from cluster.uplink.settings import BrokerSettings, OutboxSettings
-
-
-def links_directory() -> Path:
-    """Return the folder that holds the data directories of links by default."""
-    return links().with_name("links")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +66,8 @@ class RunningLink:
         return UplinkReport(*names, self.forward.status(), back, self.rules.problems())
 
     def series(self) -> Iterator[Series]:
-        return uplink_series({"up": self.forward.status()} | ({"down": self.back.status()} if self.back else {}))
+        yield from health_series(faults_of(self.status().flows("link")))
+        yield from uplink_series({"up": self.forward.status()} | ({"down": self.back.status()} if self.back else {}))
 
     async def subscribed(self) -> None:
         """Wait until each source keeps readings for the link."""
@@ -122,6 +120,7 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
         if settings.options.back_topics:
             reverse = link.to_mqtt(is_back=True) if source.is_mqtt else from_mqtt(is_back=True)
             back = await start(INBOX_FILE, reverse, (destination, source), NoPrivacyRules())
+            up.opposite, back.opposite = back, up
         running = RunningLink(source, destination, directory, rules, up, back)
         await stack.enter_async_context(serving_uplink(directory, up, running.status))
         stack.callback(asyncio.create_task(rules.follow(compile_rules, up.set_privacy, report)).cancel)

@@ -1,6 +1,7 @@
 """Decides whether the cluster would survive the loss of any one machine, without losing data or staying down.
 
-The decision is a pure function of the configuration and the status document.
+The decision is a pure function of the configuration and the status document. Under Kubernetes, the status names
+pods, several of which may be on one machine.
 """
 
 from __future__ import annotations
@@ -23,10 +24,16 @@ def loss_risks(config: Config, status: Document) -> dict[str, str]:
     return dict([*_data_risks(config, status), *_service_risks(config, status), *_ray_risks(config, status)])
 
 
+def _machine(status: Document, address: str | None) -> str | None:
+    """Return what identifies the machine of a process with this address."""
+    machines: Mapping[str | None, str] = (status.get("environment", {}).get("ray") or {}).get("machines", {})
+    return machines.get(address, address)
+
+
 def _data_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
     if config.store.url is None:
         yield "no_store", "the state is in files, which are lost with their disk: set store.url"
-    if config.output.path is not None and ("://" not in config.output.path or config.output.path.startswith("file:")):
+    if config.output.path is not None and not config.output.is_remote:
         yield "local_output", "output.path is a local folder, which is lost with its machine: use an s3:// URI"
     if config.store.url is None:
         return
@@ -50,11 +57,13 @@ def _service_risks(config: Config, status: Document) -> Iterator[tuple[str, str]
     if status["state"] != "serving":
         yield "not_serving", f"the cluster is {status['state']}"
     coordinator = status.get("coordinator", {})
-    if config.store.url is not None and coordinator.get("standby_host") in (None, coordinator.get("host")):
+    standby, active = (_machine(status, coordinator.get(key)) for key in ("standby_host", "host"))
+    if config.store.url is not None and standby in (None, active):
         yield "no_standby", "no standby coordinator is ready on another machine"
     hosts = {row["host"] for row in status["members"] if row["layer"] == CONNECTION_POINT and row.get("host")}
-    if len(hosts) == 1:
-        yield "connection_points", f"all connection points are on {min(hosts)}: run two or more, on several machines"
+    if len({_machine(status, host) for host in hosts}) == 1:
+        place = min(hosts) if len(hosts) == 1 else f"the machine of {min(hosts)}"
+        yield "connection_points", f"all connection points are on {place}: run two or more, on several machines"
     if status.get("environment", {}).get("connection_points_min") == 1:
         yield "policy", "the scaling policy allows a single connection point: set its min_replicas to 2 or more"
 
@@ -74,10 +83,17 @@ def _ray_risks(config: Config, status: Document) -> Iterator[tuple[str, str]]:
     hosts |= {row["address"] for row in status.get("machines", []) if row["coordinator"]}
     if ray["head"] is not None and ray["head"] in hosts:
         yield "busy_head", f"Ray's head {ray['head']} runs cluster processes: start it with --num-cpus=0"
-    places: Counter[str] = Counter()
+    elif ray["head"] is not None and _machine(status, ray["head"]) in {_machine(status, host) for host in hosts}:
+        yield (
+            "shared_head",
+            f"Ray's head {ray['head']} shares its machine with a worker: give the pods an anti-affinity",
+        )
+    if "machines" in ray and (unknown := set(filter(None, hosts)) - ray["machines"].keys()):
+        yield "ray_unknown", f"it is not known yet on which machine the pod {min(unknown)} runs"
+    places: Counter[str | None] = Counter()
     for row in status.get("machines", []):  # a rebooted machine is listed once for each of its Ray nodes
         if row["state"] == "up":
-            places[row["address"]] += processes_fitting(row["cpus"], config.ray.cpus_per_role)
+            places[_machine(status, row["address"])] += processes_fitting(row["cpus"], config.ray.cpus_per_role)
     needed = len(status["members"]) + 1  # and the coordinator
     left = sum(places.values()) - max(places.values(), default=0)
     if left < needed:

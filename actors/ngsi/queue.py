@@ -7,7 +7,7 @@ neither updates nor other endpoints.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final, Protocol
 
 from actors.ngsi.storage import Storage
@@ -129,12 +129,12 @@ class Queue(Destination):
     def order_key(self, notification: Notification) -> object:
         return notification.attributes.get("id")
 
-    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
+    async def write(self, batch: Sequence[Notification]) -> int:
         """Send a change to each subscription that it triggered. A retry skips the subscriptions that are finished."""
         (notification,) = batch
         attributes, key, subscriptions = notification.attributes, self.order_key(notification), self._subscriptions
         if notification.publisher != subscriptions.storage.writer.client_id:
-            return {notification.position: f"{notification.publisher} is not the NGSI server"}
+            raise UndeliverableError(f"{notification.publisher} is not the NGSI server")
         change = decode_change(str(attributes[CHANGE]))
         position, finished = self._sent.pop(key, (0, {}))
         finished = finished if position == notification.position else {}
@@ -150,8 +150,9 @@ class Queue(Destination):
             except DeliveryError:
                 self._sent[key] = notification.position, finished
                 raise
-        reason = "; ".join(filter(None, finished.values()))
-        return {notification.position: reason} if reason else {}
+        if reason := "; ".join(filter(None, finished.values())):
+            raise UndeliverableError(reason)
+        return 1
 
     async def _send(self, trigger: Trigger, change: Change) -> None:
         subscriptions, notify = self._subscriptions, trigger.subscription.definition.notification

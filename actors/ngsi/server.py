@@ -13,6 +13,7 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from actors.connecting import internal_client
 from actors.ngsi import entity_routes, subscription_routes
 from actors.ngsi.entities import Entities
 from actors.ngsi.request import Call, Route, json_response
@@ -21,7 +22,6 @@ from actors.ngsi.subscriptions import Subscriptions
 from actors.storage.ngsi_key import ngsi_key
 from actors.web import guard
 from actors.web.api.logins import CHALLENGE, USERS_AGE_S, Logins
-from actors.web.connecting import internal_client
 from actors.web.listening import listen
 from actors.web.runner import serve_app, tls_context
 from actors.web.users import KnownUsers

@@ -52,6 +52,7 @@ from cluster.messages import (
     Tick,
     WritesWait,
 )
+from cluster.metrics.health import health_series
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
 from cluster.role import Machine, Role, make_machine
@@ -160,6 +161,7 @@ def _export_cluster(
     def series() -> Iterator[Series]:
         gauges = clocked.waiting.gauges() | machine.gauges() | measures.totals()
         yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
+        yield from health_series(machine.faults())
         yield from machine.sinks.series()
         yield from more()
 

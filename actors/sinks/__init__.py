@@ -8,6 +8,8 @@ messages    a notification's id, values and text
 files       reads secrets
 webhook, apprise, postgres, kafka
             the destinations; each is imported only if a sink needs its library
+postgres_table, postgres_ledger
+            prepare a sink's tables, and record which notifications it has written
 sink        one sink: its client, subscription and destination
 __main__    the process that runs all sinks
 supervisor  starts that process, and restarts it with reloaded settings

@@ -4,17 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from http import HTTPStatus
+from typing import Any
 
 from apprise import Apprise, NotifyFormat
+from apprise.plugins import base
 
-from actors.sinks.consumer import DeliveryError, Destination
+from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UndeliverableError
 from actors.sinks.files import url_of
 from actors.sinks.messages import render
 from cluster.client import Notification
-from cluster.config.sinks import AppriseSink
+from cluster.config.sinks import REFUSING_STATUSES, AppriseSink
 from cluster.errors import ConfigError
+
+_TRACKER: ContextVar[Any] | None = getattr(base, "_delivery_tracker", None)
+"""The set in which Apprise's plugins record the recipients that they have reached, and that they then skip.
+
+Apprise has no public way to keep this set from one call to the next.
+"""
+_STATUS = re.compile(r"\berror=(\d{3})\b")
+"""How most plugins log an HTTP status, which the result of a call does not include."""
 
 
 class AppriseDestination(Destination):
@@ -29,19 +42,39 @@ class AppriseDestination(Destination):
         # With several services, a retry for one would send duplicates to the others.
         if not self._apprise.add(url_of(settings)) or len(self._apprise) != 1:
             raise ConfigError("the URL must be exactly one valid Apprise URL; `apprise --details` lists their forms")
+        service = self._apprise[0]
+        if _TRACKER is None and len(service) > 1:
+            raise ConfigError("this version of Apprise would repeat messages; use one sink for each recipient")
+        service.retry = 0  # Apprise's own retries would replace the tracker
+        self._position = 0
+        self._reached: set[object] = set()
+        """The recipients that have the notification at `_position`."""
         self._thread = ThreadPoolExecutor(1, f"sink-{sink}")
 
-    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
+    async def write(self, batch: Sequence[Notification]) -> int:
         (notification,) = batch
+        if notification.position != self._position:
+            self._position, self._reached = notification.position, set()
         title = " ".join(render(self._settings.title, self._sink, notification).split())
         text = render(self._settings.text, self._sink, notification)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))
-        return {}
+        return 1
 
     def _notify(self, title: str, text: str) -> None:
+        if _TRACKER is not None:
+            _TRACKER.set(self._reached)
+        reached_before = len(self._reached)
         result = self._apprise.notify(text, title, body_format=NotifyFormat.TEXT)
-        if not result:
-            raise DeliveryError(" ".join(entry.message for entry in result.logs()) or "Apprise could not send it")
+        if result:
+            return
+        reason = " ".join(entry.message for entry in result.logs()) or "Apprise could not send it"
+        statuses = set(map(int, _STATUS.findall(reason)))
+        if statuses and statuses.issubset((*REFUSING_STATUSES, HTTPStatus.CONFLICT)):
+            raise UndeliverableError(reason)
+        if self._reached:  # one bad recipient must not hold up the later messages to the others
+            has_progress = len(self._reached) > reached_before
+            raise SuspectError(f"only some recipients were reached: {reason}", has_progress=has_progress)
+        raise DeliveryError(reason)
 
     async def close(self) -> None:
         self._thread.shutdown(wait=False)

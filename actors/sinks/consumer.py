@@ -1,8 +1,8 @@
 """Delivers the notifications of a durable session to a destination: at least once, and in order.
 
-A notification is acknowledged only after the destination has accepted it. After a failure, the consumer keeps the
-notification and tries again, because `Notification.refuse` would let later notifications overtake it. Memory is bounded
-by the client's receive window; everything else waits in the session's queue at the broker.
+A notification is acknowledged only after the destination has accepted it. `cluster.failure_policy` decides what follows
+a failure. The consumer keeps the notification meanwhile, because `Notification.refuse` would let later notifications
+overtake it. Memory is bounded by the client's receive window; everything else waits in the session's queue.
 
 The consumer reads `Client.notifications`. The SDK never sets that stream aside, so a notification keeps its position
 however long a destination is down.
@@ -18,20 +18,19 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Sequence
 from itertools import groupby, islice
 from typing import Literal, Self
 
 import msgspec
 
-from cluster.client import Client, Notification
-from cluster.client.core.backoff import Backoff
+from cluster.client import Client, Notification, Subscription
+from cluster.client.filters import has_past
 from cluster.errors import KittiwakeError, SessionError
+from cluster.failure_policy import Failure, FailurePolicy
 
 RETRY_S = (1.0, 300.0)
 """The initial and the maximum delay between two attempts."""
-RETRY_AFTER_S_MAX = 3600.0
-"""The longest delay that a destination can request."""
 LANES = 16
 """The number of concurrent writes to a destination that orders notifications by key."""
 MAX_DELIVER = 1 << 20
@@ -41,21 +40,43 @@ ACKNOWLEDGE_S = 0.02
 """How long single acknowledgements are collected, because each report costs the broker a disk write."""
 LOG_INTERVAL_S = 60
 IDLE_S = 0.5
-"""If no notification arrives for this long, the session's queue counts as empty."""
+"""If no old notification arrives for this long, the session's queue counts as empty."""
+PAST_IDLE_PERIODS = 10
+"""The same in periods of IDLE_S, after a backlog that may continue in the stored output, which is slower to read."""
 
 log = logging.getLogger("kittiwake")
 
 
 class DeliveryError(KittiwakeError):
-    """A write has failed, and may succeed later. `retry_after_s` is the delay that the destination requested."""
+    """A write has failed. Unless a subclass is raised, the cause is an outage.
 
-    def __init__(self, reason: str, retry_after_s: float = 0.0) -> None:
+    Args:
+        retry_after_s: The delay that the destination requested.
+        arrived: The positions of the notifications that were written nevertheless.
+        has_progress: Whether the notification has reached further recipients, but not all.
+    """
+
+    failure: Failure = "outage"
+
+    def __init__(
+        self, reason: str, retry_after_s: float = 0.0, *, arrived: Collection[int] = (), has_progress: bool = False
+    ) -> None:
         super().__init__(reason)
         self.retry_after_s = retry_after_s
+        self.arrived = arrived
+        self.has_progress = has_progress
 
 
 class UndeliverableError(DeliveryError):
-    """The destination will never accept these notifications, so they become dead letters."""
+    """The destination has refused the batch, because of its size or of a notification in it."""
+
+    failure = "refused"
+
+
+class SuspectError(DeliveryError):
+    """The destination works otherwise, so a notification is probably at fault, as when it breaks the connection."""
+
+    failure = "broken"
 
 
 class DestinationGoneError(DeliveryError):
@@ -68,19 +89,17 @@ class Destination(abc.ABC):
     batch_size = 1
     """Maximum notifications per call of `write`. It must be 1 if `order_key` is overridden."""
     give_up_s = math.inf
-    """How long after the first attempt a failing write turns its notifications into dead letters."""
+    """How long after its first failure a notification becomes a dead letter."""
+    vanished = 0
+    """How many notifications the destination has lost after it accepted them. The consumer resets the count."""
 
     def order_key(self, notification: Notification) -> object:
         """Return a hashable key. Notifications with different keys may be written concurrently, in any order."""
         return None
 
     @abc.abstractmethod
-    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
-        """Write notifications, and return the reason for each one that can never be written, by position.
-
-        Raises:
-            DeliveryError: The write has failed. Unless a subclass is raised, the same batch is written again.
-        """
+    async def write(self, batch: Sequence[Notification]) -> int:
+        """Write the batch, or at least its first notification, and return how many. Raises DeliveryError."""
 
     async def close(self) -> None:
         """Release the destination's connections."""
@@ -103,9 +122,15 @@ class Progress(msgspec.Struct):
     dead_letters: int = 0
     dropped: int = 0
     """The number of notifications that the broker dropped, because the session's queue was full."""
+    gaps: int = 0
+    """The number of gaps in the stored past that was delivered."""
     lag_s: float = 0.0
     """How long ago the cluster accepted the oldest notification that is being written."""
+    stalled_s: float = 0.0
+    """How long a notification has been next in its order, without being written or becoming a dead letter."""
     last_success: float | None = None
+    last_loss: float | None = None
+    """When a notification last became a dead letter or was dropped, in Unix seconds."""
     last_failure: float | None = None
     error: str = ""
     """The latest error, which is kept after a later success."""
@@ -143,13 +168,15 @@ class Consumer:
         self._retry_s, self._rng = retry_s, random.Random()
         self._lanes: dict[int, deque[Notification]] = {}
         """The unacknowledged notifications of each lane that has a running task."""
+        self._moved_s: dict[int, float] = {}
+        """When each lane last started or advanced, on the monotonic clock."""
         self._written: deque[Notification] = deque()
         """The notifications that are written and not acknowledged yet."""
         self._has_written = asyncio.Event()
         self._failing: set[int] = set()
-        self._dropped = self._writes = 0
-        self._written_time = 0.0
-        """When the cluster accepted the notification that was written last."""
+        self._dropped = self._gaps = self._writes = 0
+        self._written_times: dict[int, float] = {}
+        """For each subscription, when the cluster accepted its notification that was written last."""
 
     async def run(self) -> None:
         """Deliver notifications until the client is closed.
@@ -159,7 +186,7 @@ class Consumer:
             KittiwakeError: The client has ended with an error.
         """
         self.progress.state = "running"
-        sessions_lost = self._client.sessions_lost
+        sessions_lost, highest = self._client.sessions_lost, 0
         try:
             async with self._client.notifications() as stream, asyncio.TaskGroup() as tasks:
                 acknowledging = tasks.create_task(self._keep_acknowledging())
@@ -167,9 +194,15 @@ class Consumer:
                 while notifications := await stream.take(1 << 16):
                     if self._client.sessions_lost != sessions_lost:
                         raise SessionError("the durable session has ended, or was restored from a backup")
-                    for key, run in groupby(notifications, self._destination.order_key):
+                    # After a reconnection, the SDK repeats what is unacknowledged, which the lanes still hold.
+                    if not (notifications := [one for one in notifications if one.position > highest]):
+                        continue
+                    highest = notifications[-1].position
+                    is_keyed = self._destination.batch_size == 1  # otherwise save a call for each notification
+                    runs = groupby(notifications, self._destination.order_key) if is_keyed else [(None, notifications)]
+                    for key, run in runs:
                         if (lane := hash(key) % LANES) not in self._lanes:
-                            self._lanes[lane] = deque()
+                            self._lanes[lane], self._moved_s[lane] = deque(), time.monotonic()
                             writers[lane] = tasks.create_task(self._drain(lane))
                         self._lanes[lane].extend(run)
                 for task in (acknowledging, *writers.values()):
@@ -192,68 +225,113 @@ class Consumer:
             await self._written.popleft().ack()
 
     def refresh(self) -> None:
-        """Update the fields of `progress` that are computed on demand: `dropped` and `lag_s`."""
-        dropped = sum(count for reason, count in self._client.dropped.items() if reason != "rejected")
-        self.progress.dropped += dropped - self._dropped
-        self._dropped = dropped
-        ages_s = (time.time() - (queue[0].time or queue[0].at) for queue in self._lanes.values() if queue)
-        self.progress.lag_s = max([0.0, *ages_s])
+        """Update the fields of `progress` that are computed on demand."""
+        progress, counts = self.progress, self._client.dropped
+        gaps = counts.get("incomplete", 0)
+        dropped = sum(counts.values()) - counts.get("rejected", 0) - gaps
+        # A gap before the first notification is normal after a restore, or with a `since` beyond the stored past.
+        if dropped > self._dropped or (gaps > self._gaps and self._writes):
+            progress.last_loss = time.time()
+        progress.dropped += dropped - self._dropped
+        progress.gaps += gaps - self._gaps
+        self._dropped, self._gaps = dropped, gaps
+        progress.stalled_s = max((time.monotonic() - self._moved_s[lane] for lane in self._lanes), default=0.0)
+        progress.lag_s = max(0.0, time.time() - self._oldest_time())
 
-    async def catch_up(self) -> None:
-        """Wait until the notifications that are queued now have been written."""
-        begun_s, writes = time.time(), -1
-        while self._written_time < begun_s and (self._lanes or writes != self._writes or not self._client.connected):
-            writes = self._writes
+    def _oldest_time(self) -> float:
+        return min((queue[0].time or queue[0].at for queue in self._lanes.values() if queue), default=math.inf)
+
+    async def catch_up(self, subscription: Subscription) -> None:
+        """Wait until all that a subscription has matched so far is written, from the queue or the stored output."""
+        begun_s, has_passed = time.time(), False
+        idle_periods, needed = 0, 1
+        while idle_periods < needed:
             await asyncio.sleep(IDLE_S)
+            written, self._written_times = self._written_times, {}
+            # Another subscription's notifications prove nothing, because they can overtake those in the output.
+            has_passed = has_passed or written.get(subscription.id, 0) >= begun_s
+            if has_passed and self._oldest_time() >= begun_s:
+                return
+            recent_s = max(begun_s, time.time() - 2 * IDLE_S)
+            if self._client.connected and min([self._oldest_time(), *written.values()]) >= recent_s:
+                idle_periods += 1
+            else:
+                idle_periods, needed = 0, PAST_IDLE_PERIODS if has_past(subscription.filter) else 1
 
     async def _drain(self, lane: int) -> None:
-        queue, progress = self._lanes[lane], self.progress
+        queue, progress, destination = self._lanes[lane], self.progress, self._destination
+        policy = FailurePolicy(destination.batch_size, self._retry_s, self._rng.random, destination.give_up_s)
         while queue:
-            batch = list(islice(queue, self._destination.batch_size))
-            rejected = await self._write(lane, batch)
-            for notification in batch:
-                queue.popleft()
-                if rejected and notification.position in rejected:
-                    await notification.reject(rejected[notification.position])
-            if self._destination.batch_size > 1:
-                await batch[-1].ack(upto=True)  # there is one lane, so nothing earlier is outstanding
-            else:
-                self._written.append(batch[0])
-                self._has_written.set()
-            self._writes += 1
-            self._written_time = batch[-1].time
-            if rejected:
-                progress.record_failure(self._name, f"dead letter: {next(iter(rejected.values()))}")
-            progress.dead_letters += len(rejected)
-            if len(rejected) < len(batch):
-                progress.delivered += len(batch) - len(rejected)
-                progress.last_success = time.time()
-            if lane in self._failing:
-                self._failing.remove(lane)
-                if not self._failing and progress.state == "retrying":
-                    progress.state = "running"
-        del self._lanes[lane]
-
-    async def _write(self, lane: int, batch: list[Notification]) -> Mapping[int, str]:
-        """Write a batch until the destination accepts or rejects it, and return the rejections by position."""
-        progress = self.progress
-        backoff, deadline_s = Backoff(*self._retry_s, self._rng), time.monotonic() + self._destination.give_up_s
-        while progress.state != "paused":
+            if progress.state == "paused":
+                await asyncio.Future()
+            batch = list(islice(queue, policy.limit))
             try:
-                return await self._destination.write(batch)
-            except UndeliverableError as error:
-                return {one.position: str(error) for one in batch}
+                count = await destination.write(batch)
             except DestinationGoneError as error:
                 progress.record_failure(self._name, f"paused: {error}")
                 progress.state = "paused"
             except DeliveryError as error:
-                if time.monotonic() >= deadline_s:
-                    return {one.position: f"gave up: {error}" for one in batch}
-                progress.record_failure(self._name, error)
-                self._failing.add(lane)
-                if progress.state == "running":
-                    progress.state = "retrying"
-                requested_s = min(error.retry_after_s, RETRY_AFTER_S_MAX)
-                await asyncio.sleep(max(requested_s, backoff.next_delay_s(time.monotonic(), "")))
-        forever: asyncio.Future[Mapping[int, str]] = asyncio.Future()
-        return await forever
+                await self._handle_failure(lane, policy, batch, error)
+            except (ValueError, OverflowError) as error:  # after a restart, the same notification would raise it again
+                await self._handle_failure(lane, policy, batch, SuspectError(f"{type(error).__name__}: {error}"))
+            else:
+                policy.accepted(count)
+                for _ in range(count):
+                    queue.popleft()
+                if destination.batch_size > 1:
+                    await batch[count - 1].ack(upto=True)  # there is one lane, so nothing earlier is outstanding
+                else:
+                    self._written.append(batch[0])
+                    self._has_written.set()
+                self._record_progress(lane, batch[count - 1], count)
+        del self._lanes[lane]
+
+    async def _handle_failure(
+        self, lane: int, policy: FailurePolicy, batch: list[Notification], error: DeliveryError
+    ) -> None:
+        queue, progress = self._lanes[lane], self.progress
+        failed = [one for one in batch if one.position not in error.arrived]
+        if error.arrived or error.has_progress:
+            policy.accepted(len(error.arrived) or 1)
+        if error.arrived:
+            for notification in batch:
+                queue.popleft()
+                if notification.position in error.arrived:
+                    await notification.ack()
+            queue.extendleft(reversed(failed))
+            self._record_progress(lane, batch[0], len(error.arrived))
+        decision = policy.failed(error.failure, len(failed), time.monotonic(), error.retry_after_s)
+        if decision.is_dead_letter:
+            reason = str(error) if error.failure == "refused" else f"gave up: {error}"
+            await queue.popleft().reject(reason)
+            progress.record_failure(self._name, f"dead letter: {reason}")
+            progress.dead_letters += 1
+            progress.last_loss = time.time()
+            self._record_progress(lane, failed[0], 0)
+        elif decision.delay_s:
+            progress.record_failure(self._name, error)
+            self._failing.add(lane)
+            if progress.state == "running":
+                progress.state = "retrying"
+            await asyncio.sleep(decision.delay_s)
+
+    def _record_progress(self, lane: int, latest: Notification, delivered: int) -> None:
+        progress = self.progress
+        if not self._writes:
+            self.refresh()  # so that the gaps so far are not taken for losses
+        self._writes += 1
+        self._moved_s[lane] = time.monotonic()
+        for number in latest.subscription_ids:
+            self._written_times[number] = latest.time or latest.at
+        if delivered:
+            progress.delivered += delivered
+            progress.last_success = time.time()
+        if lost := self._destination.vanished:
+            self._destination.vanished = 0
+            progress.record_failure(self._name, f"the destination has lost up to {lost} notifications that it accepted")
+            progress.dropped += lost
+            progress.last_loss = time.time()
+        if lane in self._failing:
+            self._failing.remove(lane)
+            if not self._failing and progress.state == "retrying":
+                progress.state = "running"

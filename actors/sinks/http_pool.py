@@ -1,7 +1,7 @@
 """An HTTP/1.1 client for small requests, with persistent connections. llhttp parses the responses.
 
 An ordered webhook sends one request at a time, so the client's CPU time per request limits its rate. aiohttp's client
-takes 2.5 times as long, mostly for what webhooks do not use: redirects, cookies, proxies and streamed bodies.
+takes 2.5 times as long, mostly for what webhooks do not use: redirects, cookies and streamed bodies.
 """
 
 from __future__ import annotations
@@ -33,6 +33,10 @@ _LOADING = threading.Lock()
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
+class UnansweredError(ConnectionError):
+    """The connection ended after the request was sent, and before a valid response."""
+
+
 @dataclass(slots=True)
 class Response:
     """A response, as far as it has arrived."""
@@ -40,6 +44,7 @@ class Response:
     status: int = 0
     """The final status, or 0 until its headers are complete."""
     retry_after: str = ""
+    location: str = ""
     body: bytes = b""
     size: int = 0
     """The number of bytes received."""
@@ -51,11 +56,18 @@ class HttpPool:
     Args:
         connect: Returns a socket that is connected to a host and port. Raises OSError.
         tls: The context for `https`, or None to trust the system's CA certificates.
+        proxy: An HTTP proxy. It receives `http` requests itself, and opens a tunnel for `https`.
     """
 
-    def __init__(self, connect: Callable[[str, int], Awaitable[socket.socket]], tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self,
+        connect: Callable[[str, int], Awaitable[socket.socket]],
+        tls: ssl.SSLContext | None,
+        proxy: URL | None = None,
+    ) -> None:
         self._connect = connect
         self._tls = tls
+        self._proxy = proxy
         self._idle: dict[_Connection, tuple[object, asyncio.TimerHandle]] = {}
         """The unused connections in the order of their last use, each with its origin and the timer that closes it."""
 
@@ -68,7 +80,11 @@ class HttpPool:
             ValueError: A header is invalid.
             OSError: The connection has failed or ended before the response, or the response is not HTTP.
         """
-        data, origin = _encode(method, url, headers, body), (url.scheme, url.raw_host, url.port)
+        target = url.raw_path_qs
+        if self._proxy is not None and url.scheme == "http":
+            target = f"http://{url.host_port_subcomponent}{target}"
+            headers = {**_login("Proxy-Authorization", self._proxy), **headers}
+        data, origin = _encode(method, target, url, headers, body), (url.scheme, url.raw_host, url.port)
         connection = self._take(origin)
         while True:
             is_new = connection is None
@@ -105,15 +121,32 @@ class HttpPool:
         try:
             if is_tls and self._tls is None:
                 self._tls = await asyncio.to_thread(_system_tls)
-            _, connection = await asyncio.get_running_loop().create_connection(
+            loop, peer, name = asyncio.get_running_loop(), self._proxy or url, host.rstrip(".")
+            tls = self._tls if is_tls and self._proxy is None else None
+            _, connection = await loop.create_connection(
                 _Connection,
-                sock=await self._connect(host, url.port or 0),
-                ssl=self._tls if is_tls else None,
-                server_hostname=host.rstrip(".") if is_tls else None,
+                sock=await self._connect(peer.raw_host or "", peer.port or 0),
+                ssl=tls,
+                server_hostname=name if tls else None,
             )
+            if is_tls and self._proxy is not None and self._tls is not None:
+                tunnel, connection = await _open_tunnel(connection, self._proxy, url), _Connection()
+                secured = await loop.start_tls(tunnel, connection, self._tls, server_hostname=name)
+                connection.transport = cast(asyncio.Transport, secured)
         except OSError as error:
-            raise ConnectionError(f"cannot connect: {error}") from error
+            raise ConnectionError(f"cannot connect{' through the proxy' if self._proxy else ''}: {error}") from error
         return connection
+
+
+async def _open_tunnel(connection: _Connection, proxy: URL, url: URL) -> asyncio.Transport:
+    authority, response = f"{url.host_subcomponent}:{url.port}", Response()
+    headers = {"Host": authority, **_login("Proxy-Authorization", proxy)}
+    connection.is_tunnel = True
+    await connection.exchange(_encode("CONNECT", authority, url.origin(), headers, b""), response, has_body=False)
+    if response.status >= 300 or not connection.is_open:
+        connection.transport.abort()
+        raise ConnectionError(f"it responded with status {response.status}")
+    return connection.transport
 
 
 def _system_tls() -> ssl.SSLContext:
@@ -125,17 +158,22 @@ def _system_tls() -> ssl.SSLContext:
 _default_context = cache(ssl.create_default_context)
 
 
-def _encode(method: str, url: URL, headers: Mapping[str, str], body: bytes) -> bytes:
-    fields = CIMultiDict(Host=url.host_port_subcomponent or "", **_DEFAULT_HEADERS)
-    if url.raw_user is not None or url.raw_password is not None:
-        login = f"{url.user or ''}:{url.password or ''}"
-        encoded = base64.b64encode(login.encode("latin-1" if max(login) <= "\xff" else "utf-8"))
-        fields["Authorization"] = f"Basic {encoded.decode()}"
+def _login(header: str, url: URL) -> dict[str, str]:
+    """Return the header for the user name and password in a URL, if it has any."""
+    if url.raw_user is None and url.raw_password is None:
+        return {}
+    login = f"{url.user or ''}:{url.password or ''}"
+    encoded = base64.b64encode(login.encode("latin-1" if max(login) <= "\xff" else "utf-8"))
+    return {header: f"Basic {encoded.decode()}"}
+
+
+def _encode(method: str, target: str, url: URL, headers: Mapping[str, str], body: bytes) -> bytes:
+    fields = CIMultiDict(Host=url.host_port_subcomponent or "", **_DEFAULT_HEADERS, **_login("Authorization", url))
     fields.update(headers)
     fields.popall("Transfer-Encoding", None)
     if body or method in ("POST", "PUT", "PATCH") or "Content-Length" in fields:
         fields["Content-Length"] = str(len(body))
-    lines = [f"{method} {url.raw_path_qs} HTTP/1.1", *map(": ".join, fields.items())]
+    lines = [f"{method} {target} HTTP/1.1", *map(": ".join, fields.items())]
     if _CONTROL.search("".join(lines)):
         raise ValueError("a header contains a control character")
     return "\r\n".join([*lines, "", ""]).encode() + body
@@ -145,6 +183,8 @@ class _Connection(asyncio.Protocol):
     """One connection, with at most one request in flight. The parser calls the methods that begin with `on_`."""
 
     transport: asyncio.Transport
+    is_tunnel = False
+    """Whether the request is a CONNECT, after whose response the connection stays open for TLS."""
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
@@ -196,12 +236,14 @@ class _Connection(asyncio.Protocol):
     def on_header(self, name: bytes, value: bytes) -> None:
         if name.lower() == b"retry-after":
             self._response.retry_after = value.decode("latin-1")
+        elif name.lower() == b"location":
+            self._response.location = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         if (status := self._parser.get_status_code()) >= 200:
             self._response.status = status
             if not self._has_body:
-                self._end()
+                self._end(is_reusable=self.is_tunnel)
 
     def on_body(self, body: bytes) -> None:
         self._response.body += body[: BODY_BYTES - len(self._response.body)]
@@ -209,7 +251,7 @@ class _Connection(asyncio.Protocol):
             self._end()
 
     def on_message_complete(self) -> None:
-        if self._response.status:
+        if self._response.status and not self.is_tunnel:
             self._end(is_reusable=self._parser.should_keep_alive() and not self.transport.get_write_buffer_size())
 
     def _end(self, error: str = "", *, is_reusable: bool = False) -> None:
@@ -221,4 +263,4 @@ class _Connection(asyncio.Protocol):
             if self._response.status:
                 done.set_result(None)
             else:
-                done.set_exception(ConnectionError(error))
+                done.set_exception(UnansweredError(error))

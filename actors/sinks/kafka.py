@@ -1,14 +1,18 @@
 """The Kafka destination: at least once, and in order for each key.
 
-The idempotent producer retries without duplicates or reordering until its delivery timeout. After that, the whole batch
-is produced again by a new producer, so a consumer may see a run of records twice. The header `id` identifies them.
+The idempotent producer retries without duplicates or reordering until its delivery timeout. After that, a new producer
+sends the unconfirmed records, so a consumer may see some of them twice. The header `id` identifies them.
+
+A broker refuses a partition's whole record batch, for its size or for one record. Each write therefore sends one record
+batch per partition, so that no later record overtakes the refused ones.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
@@ -16,7 +20,7 @@ from typing import Any
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, Producer
 
-from actors.sinks.consumer import DeliveryError, Destination
+from actors.sinks.consumer import DeliveryError, Destination, UndeliverableError
 from actors.sinks.files import read_setting
 from actors.sinks.messages import message_id, render, values_of
 from cluster.client import Notification
@@ -29,9 +33,20 @@ DEFAULTS = {
     "enable.idempotence": True,
     "delivery.timeout.ms": 15_000,
     "partitioner": "murmur2_random",  # as in the Java client
+    "topic.metadata.propagation.max.ms": 5000,  # a missing topic is then named before the delivery timeout
 }
-UNDELIVERABLE = (KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.INVALID_RECORD, KafkaError.INVALID_TIMESTAMP)
-"""The errors that blame the record, so that a retry would fail too."""
+WRITE_BYTES = (16_000, 900_000)
+"""The initial and the maximum size of a write. The maximum is below librdkafka's limit for a record batch."""
+RECORD_BYTES = 100
+"""The size of a record without its key, its value and its publisher."""
+REFUSALS = (
+    KafkaError.MSG_SIZE_TOO_LARGE,
+    KafkaError.RECORD_LIST_TOO_LARGE,
+    KafkaError.INVALID_RECORD,
+    KafkaError.INVALID_TIMESTAMP,
+    KafkaError._INVALID_DIFFERENT_RECORD,
+)
+"""The errors that blame a record batch or one of its records."""
 
 _librdkafka_log = logging.Logger("librdkafka", logging.CRITICAL + 1)
 """Discards librdkafka's log, which repeats the errors that the consumer reports."""
@@ -45,7 +60,14 @@ class KafkaDestination(Destination):
     def __init__(self, sink: str, settings: KafkaSink) -> None:
         self._sink = sink
         self._settings = settings
-        self._options: dict[str, Any] = {**DEFAULTS, **settings.options, "bootstrap.servers": settings.servers}
+        options: dict[str, Any] = {**DEFAULTS, **settings.options, "bootstrap.servers": settings.servers}
+        try:
+            self._timeout_s = float(options.get("message.timeout.ms", options["delivery.timeout.ms"])) / 1000 or 15.0
+        except ValueError:
+            raise ConfigError("kafka.options: the delivery timeout must be a number") from None
+        # The records wait for `flush`, which ends the lingering at once.
+        self._options: dict[str, Any] = {"linger.ms": int(min(1000, self._timeout_s * 500))} | options
+        self._write_bytes = WRITE_BYTES[0]
         if settings.password_file is not None:
             self._options["sasl.password"] = read_setting(settings.password_file)
         self._connection_error = ""
@@ -63,44 +85,58 @@ class KafkaDestination(Destination):
         if error.code() != KafkaError._ALL_BROKERS_DOWN:  # the preceding error has the cause
             self._connection_error = error.str()
 
-    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
+    async def write(self, batch: Sequence[Notification]) -> int:
         return await asyncio.wrap_future(self._thread.submit(self._produce, batch))
 
-    def _produce(self, batch: Sequence[Notification]) -> dict[int, str]:
+    def _produce(self, batch: Sequence[Notification]) -> int:
         producer, settings = self._producer, self._settings
         errors: dict[int, KafkaError] = {}
+        arrived: set[int] = set()
 
         def reported(position: int, error: KafkaError | None, _: object) -> None:
-            if error is not None:
+            if error is None:
+                arrived.add(position)
+            else:
                 errors[position] = error
 
-        self._connection_error = ""
-        for one in batch:
-            record: dict[str, Any] = {
-                "value": msgspec.json.encode(values_of(one)),
-                "key": render(settings.key, self._sink, one) or None,
-                "timestamp": int(one.at * 1000),
-                "headers": {"id": message_id(self._sink, one), "publisher": one.publisher},
-                "on_delivery": partial(reported, one.position),
-            }
+        self._connection_error, size = "", 0
+        for count, one in enumerate(batch):
+            value, key = msgspec.json.encode(values_of(one)), render(settings.key, self._sink, one)
+            size += len(value) + len(key) + len(one.publisher) + RECORD_BYTES
+            if count and size > self._write_bytes:
+                break
             try:
-                while not self._is_closed and not _enqueue(producer, settings.topic, record):
-                    producer.poll(POLL_S)
-            except KafkaException as error:
-                errors[one.position] = error.args[0]
-                if error.args[0].code() not in UNDELIVERABLE:
-                    break
+                producer.produce(
+                    settings.topic,
+                    value,
+                    key or None,
+                    timestamp=int(min(max(one.at, 0), 1e15) * 1000),
+                    headers={"id": message_id(self._sink, one), "publisher": one.publisher},
+                    on_delivery=partial(reported, one.position),
+                )
+            except (BufferError, KafkaException) as error:
+                if not count:  # otherwise this record begins the next write
+                    is_full = isinstance(error, BufferError)
+                    errors[one.position] = KafkaError(KafkaError.MSG_SIZE_TOO_LARGE) if is_full else error.args[0]
+                break
+        begun_s = time.monotonic()
         try:
             while producer.flush(POLL_S):
                 if self._is_closed:
                     raise DeliveryError("the sink is closed")
-            failure = next((error for error in errors.values() if error.code() not in UNDELIVERABLE), None)
+            outage = next((error for error in errors.values() if error.code() not in REFUSALS), None)
         except KafkaException as error:  # a fatal error of the producer
-            failure = error.args[0]
-        if failure is not None:
-            self._producer = self._new_producer()
-            raise DeliveryError(f"topic {settings.topic}: {failure.str()} {self._connection_error}".strip())
-        return {position: error.str() for position, error in errors.items()}
+            outage = error.args[0]
+        if outage is not None:
+            self._producer, self._write_bytes = self._new_producer(), WRITE_BYTES[0]
+            reason = f"topic {settings.topic}: {outage.str()} {self._connection_error}".strip()
+            raise DeliveryError(reason, arrived=arrived)
+        if errors:
+            raise UndeliverableError(next(iter(errors.values())).str(), arrived=arrived)
+        # A write that outlasts the delivery timeout is stored and repeated, so aim at a quarter of that time.
+        fitting = int(min(size, self._write_bytes) * self._timeout_s / 4 / max(time.monotonic() - begun_s, 1e-3))
+        self._write_bytes = max(WRITE_BYTES[0], min(fitting, 8 * self._write_bytes, WRITE_BYTES[1]))
+        return len(arrived)
 
     async def close(self) -> None:
         self._is_closed = True
@@ -110,12 +146,3 @@ class KafkaDestination(Destination):
     def _discard(self) -> None:
         self._producer.purge()
         del self._producer  # its callback refers to this object, so only the cycle collector would end its threads
-
-
-def _enqueue(producer: Producer, topic: str, record: dict[str, Any]) -> bool:
-    """Add a record to the producer's buffer, and return False if the buffer is full."""
-    try:
-        producer.produce(topic, **record)
-    except BufferError:
-        return False
-    return True

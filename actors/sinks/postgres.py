@@ -1,38 +1,45 @@
 """The PostgreSQL destination: each notification becomes one row, exactly once.
 
-One transaction locks the session's row in the table `kittiwake_sinks`, skips the notifications up to the position that
-is stored there, copies the others, and stores the new position. A redelivery, a commit whose reply was lost, and a
-second process therefore write nothing twice, and the data table needs no unique index.
+One transaction locks the session's ledger, skips the notifications that it lists, and writes and records the others. A
+redelivery, a commit whose reply was lost, and a second process therefore write nothing twice, and the data table needs
+no unique index.
 
-The row also has the latest acceptance time that was written. A later notification is never skipped, because a cluster
-that is restored from a backup uses its positions again.
-
-If PostgreSQL refuses a row, the batch is halved until that row is found. The latest rejections are stored with the
-position, so that a notification still becomes a dead letter if the process dies right after the commit.
+No state outlives a transaction on the server, so a pooler may give each transaction another connection.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import asyncio
+import logging
+import re
+import time
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
 import psycopg
-from psycopg import errors, sql
+from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict
 
-from actors.sinks.consumer import ERROR_CHARACTERS, DeliveryError, Destination
+from actors.sinks.consumer import ERROR_CHARACTERS, DeliveryError, Destination, SuspectError, UndeliverableError
 from actors.sinks.files import url_of
 from actors.sinks.messages import iso_time, values_of
+from actors.sinks.postgres_ledger import Connection, Ledger
+from actors.sinks.postgres_table import Table, prepare_table
+from actors.storage.postgres_connection import check_replicated, hang_up
 from cluster.client import Notification
 from cluster.config.sinks import PostgresSink
 from cluster.errors import ConfigError
 from cluster.timestamps import unambiguous_seconds_at
 
-POSITIONS_TABLE = "kittiwake_sinks"
+WRITE_S = 120.0
+"""The time limit for a transaction. A suspended server still acknowledges keep-alives, also after a failover."""
+PARTITION_S = 86_400.0
+"""The age up to which a row waits for its partition."""
 BUILT_IN_COLUMNS = {"time": "timestamptz", "publisher": "text", "sequence": "bigint"}
 CONNECTION_DEFAULTS = {
     "application_name": "kittiwake-sink",
+    "target_session_attrs": "read-write",  # of several hosts, use the primary
     "connect_timeout": 10,
     "keepalives_idle": 15,
     "keepalives_interval": 5,
@@ -41,20 +48,18 @@ CONNECTION_DEFAULTS = {
 ROW_ERRORS = (psycopg.DataError, psycopg.IntegrityError, errors.ProgramLimitExceeded, errors.RaiseException)
 """The errors that blame a row, so that a retry would fail too."""
 
-_POSITIONS = """
-CREATE TABLE IF NOT EXISTS {} (
-    sink text, session text, position bigint NOT NULL DEFAULT 0, newest float8 NOT NULL DEFAULT 0,
-    rejected text NOT NULL DEFAULT '{{}}', PRIMARY KEY (sink, session)
-)"""
-_SESSION_SETTINGS = """
-SET timezone = 'UTC';
-SET idle_in_transaction_session_timeout = '60s';
-SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"""
-"""A lost process must not hold the lock for long, and an acknowledged row must be on disk."""
+_SETTINGS = """
+SET LOCAL timezone = 'UTC';
+SET LOCAL idle_in_transaction_session_timeout = '60s';
+SET LOCAL lock_timeout = '60s';
+SET CONSTRAINTS ALL IMMEDIATE;
+SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"""
+"""An abandoned transaction must not hold or await the lock for long, and an acknowledged row must be on disk."""
+_NULL_ESCAPE = re.compile(r"(\\\\)|\\u0000")
 
 _encode = msgspec.json.Encoder().encode
 
-Connection = psycopg.AsyncConnection[tuple[Any, ...]]
+log = logging.getLogger("kittiwake")
 
 
 class PostgresDestination(Destination):
@@ -72,85 +77,84 @@ class PostgresDestination(Destination):
             self._parameters: dict[str, Any] = CONNECTION_DEFAULTS | conninfo_to_dict(url_of(settings))
         except psycopg.Error:  # its message can quote the password
             raise ConfigError("the URL is not of the form postgresql://USER[:PASSWORD]@HOST[:PORT]/DATABASE") from None
-        self._key = sink, session
+        self._parameters["client_encoding"] = "UTF8"  # the server converts, and refuses only the row that it cannot
+        self._sink, self._session, self._table_name = sink, session, settings.table
         self._is_trial = is_trial
-        self._named = {name: _converter(kind) for name, kind in settings.columns.items()}
+        self._named = {name: _converters(kind) for name, kind in settings.columns.items()}
         self._built_in = [place for place, name in enumerate(BUILT_IN_COLUMNS) if name not in self._named]
         self._columns = {name: kind for name, kind in BUILT_IN_COLUMNS.items() if name not in self._named}
         self._columns |= settings.columns | {"attributes": "jsonb"}
-        *schema, table = settings.table.split(".")
-        self._table, self._positions = sql.Identifier(*schema, table), sql.Identifier(*schema, POSITIONS_TABLE)
-        names = sql.SQL(", ").join(map(sql.Identifier, self._columns))
-        self._copy = sql.SQL("COPY {} ({}) FROM STDIN").format(self._table, names)
         self._connection: Connection | None = None
+        self._table: Table | None = None
+        self._notices: list[str | None] = []
+        self._has_warned = False
+        self._committed = 0
+        """The highest position that this process has seen committed."""
 
-    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
+    async def write(self, batch: Sequence[Notification]) -> int:
         try:
-            is_new = self._connection is None
             if self._connection is None:
-                self._connection = await Connection.connect(autocommit=True, **self._parameters)
-                await self._connection.execute(_SESSION_SETTINGS)
-            async with self._connection.transaction(force_rollback=self._is_trial):
-                if is_new or self._is_trial:
-                    await self._create_tables(self._connection)
-                return await self._append(self._connection, batch)
-        except psycopg.Error as error:
+                self._connection = await Connection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
+                self._connection.add_notice_handler(lambda notice: self._notices.append(notice.source_function))
+            timer = asyncio.get_running_loop().call_later(WRITE_S, hang_up, self._connection)
+            try:
+                await self._commit(self._connection, batch, timer)
+            finally:
+                timer.cancel()
+        except UndeliverableError:
+            raise
+        except (psycopg.Error, DeliveryError) as error:
             await self.close()
-            raise DeliveryError(_describe(error)) from error
+            raise error if isinstance(error, DeliveryError) else DeliveryError(_describe(error)) from None
+        return len(batch)
 
-    async def _create_tables(self, connection: Connection) -> None:
-        """Create only what is missing, so that a user without the CREATE privilege can write to prepared tables."""
+    async def _commit(self, connection: Connection, batch: Sequence[Notification], timer: asyncio.TimerHandle) -> None:
+        self._notices.clear()
+        async with connection.transaction(force_rollback=self._is_trial):
+            await connection.execute(_SETTINGS)
+            table = self._table or await prepare_table(connection, self._table_name, self._columns)
+            if table.unfilled and not self._has_warned:
+                self._has_warned, names = True, ", ".join(table.unfilled)
+                log.warning("sink %s leaves these columns null, because `columns` omits them: %s", self._sink, names)
+            ledger = Ledger(table.ledger, self._sink, self._session)
+            position, new = await ledger.lock(connection, batch)
+            if position < self._committed:  # a failover to a standby that was behind, or a restored database
+                self.vanished += self._committed - position
+                self._committed = position
+            if new:
+                try:
+                    await self._insert(connection, table, new)
+                except psycopg.Error as error:
+                    has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
+                    raise self._blame(error, table, new, has_broken)(_describe(error)) from error
+                await ledger.record(connection, new)
+        check_replicated(self._notices)
+        if not self._is_trial:  # only now, because a rollback also removes the tables that the transaction created
+            self._table, self._committed = table, max(position, batch[-1].position)
 
-        async def columns_of(table: sql.Identifier) -> set[str]:
-            query = "SELECT attname FROM pg_attribute WHERE attrelid = to_regclass(%s) AND NOT attisdropped"
-            return {name for (name,) in await (await connection.execute(query, [table.as_string()])).fetchall()}
+    async def _insert(self, connection: Connection, table: Table, batch: Sequence[Notification]) -> None:
+        if table.needs_insert:  # as text, so that PostgreSQL parses the values as it does for COPY
+            rows = [[None if value is None else str(value) for value in self._row(one)] for one in batch]
+            await psycopg.AsyncRawCursor(connection).executemany(table.statement, rows)
+            return
+        async with connection.cursor().copy(table.statement) as copy:
+            for notification in batch:
+                await copy.write_row(self._row(notification))
 
-        if not await columns_of(self._positions):
-            await connection.execute(sql.SQL(_POSITIONS).format(self._positions))
-        present = await columns_of(self._table)
-        if not present:
-            await connection.execute(sql.SQL("CREATE TABLE IF NOT EXISTS {} ()").format(self._table))
-        for name, kind in self._columns.items():
-            if name not in present:
-                statement = sql.SQL("ALTER TABLE {} ADD IF NOT EXISTS {} {}")
-                await connection.execute(statement.format(self._table, sql.Identifier(name), sql.SQL(kind)))
-
-    async def _append(self, connection: Connection, batch: Sequence[Notification]) -> dict[int, str]:
-        positions = self._positions.as_string().replace("%", "%%")
-        locked = await connection.execute(
-            f"INSERT INTO {positions} AS stored (sink, session) VALUES (%s, %s) ON CONFLICT (sink, session) "
-            "DO UPDATE SET position = stored.position RETURNING position, newest, rejected",
-            self._key,
-        )
-        ((position, newest, encoded),) = await locked.fetchall()
-        new = [one for one in batch if one.position > position or one.time > newest]
-        rejected = msgspec.json.decode(encoded, type=dict[int, str])
-        if new:
-            rejected = {at: reason for at, reason in rejected.items() if at < new[0].position}
-            await connection.execute("SET CONSTRAINTS ALL IMMEDIATE")
-            await self._copy_rows(connection, new, rejected)
-            # The broker redelivers at most one receive window, which is two batches.
-            latest = dict(list(rejected.items())[-2 * self.batch_size :])
-            newest = max(newest, *(one.time for one in new))
-            await connection.execute(
-                f"UPDATE {positions} SET position = %s, newest = %s, rejected = %s WHERE sink = %s AND session = %s",
-                (new[-1].position, newest, _encode(latest).decode(), *self._key),
-            )
-        return {one.position: rejected[one.position] for one in batch if one.position in rejected} if rejected else {}
-
-    async def _copy_rows(self, connection: Connection, batch: Sequence[Notification], rejected: dict[int, str]) -> None:
-        """Copy the rows that PostgreSQL accepts, and add the others to `rejected`."""
-        try:
-            async with connection.transaction(), connection.cursor().copy(self._copy) as copy:
-                for notification in batch:
-                    await copy.write_row(self._row(notification))
-        except ROW_ERRORS as error:
-            if len(batch) == 1:
-                rejected[batch[0].position] = _describe(error)
-                return
-            half = len(batch) // 2
-            await self._copy_rows(connection, batch[:half], rejected)
-            await self._copy_rows(connection, batch[half:], rejected)
+    def _blame(
+        self, error: psycopg.Error, table: Table, batch: Sequence[Notification], has_broken: bool
+    ) -> type[DeliveryError]:
+        """Classify an error that occurred while rows were sent, on a connection that had just worked."""
+        if error.diag.source_function == "ExecFindPartition":
+            # An operator will add the partition for the present, and all rows need it. Nobody adds one for an old row
+            # or a device's wrong value, which must not hold up the others.
+            is_by_own_time = table.partition_key == 'RANGE ("time")' and "time" not in self._named
+            times = (one.at if one.number else one.time for one in batch)
+            is_present = all(abs(time.time() - at) < PARTITION_S for at in times)
+            return DeliveryError if is_by_own_time and is_present else UndeliverableError
+        if isinstance(error, ROW_ERRORS) or error.diag.source_function == "ExecWithCheckOptions":  # a row policy
+            return UndeliverableError
+        return SuspectError if has_broken else DeliveryError
 
     def _row(self, notification: Notification) -> list[Any]:
         if notification.number:
@@ -160,14 +164,17 @@ class PostgresDestination(Destination):
         row: list[Any] = [iso_time(at, "auto"), notification.publisher, notification.sequence]
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
-        for name, convert in self._named.items():
-            value = rest.pop(name, None)
-            row.append(value if value is None else convert(value))
-        row.append(_encode(rest).decode())
+        for name, converters in self._named.items():
+            value: Any = rest.pop(name, None)
+            kind = type(value)
+            if kind is str and "\0" in value:
+                value = value.replace("\0", "")
+            row.append(converters[kind](value) if kind in converters else value)
+        row.append(_as_json(rest))
         return row
 
     async def close(self) -> None:
-        connection, self._connection = self._connection, None
+        connection, self._connection, self._table = self._connection, None, None
         if connection is not None:
             await connection.close()
 
@@ -176,16 +183,20 @@ def _describe(error: psycopg.Error) -> str:
     return " ".join((error.diag.message_primary or str(error)).split())[:ERROR_CHARACTERS]
 
 
-def _converter(sql_type: str) -> Callable[[Any], Any]:
-    """Return the function that converts a value for a column. PostgreSQL parses the result, or refuses the row."""
+def _converters(sql_type: str) -> dict[type, Callable[[Any], Any]]:
+    """Return the conversions that a column needs, by type. PostgreSQL parses the result, or refuses the row."""
     kind = sql_type.lower()
-    if kind.startswith("timestamp"):
-        return _as_timestamp
-    if kind.startswith("json"):
-        return lambda value: _encode(value).decode()
+    if kind.startswith(("timestamp", "json")):
+        return dict.fromkeys((str, int, float, bool), _as_json if kind.startswith("json") else _as_timestamp)
     if kind.startswith(("int", "bigint", "smallint")):
-        return lambda value: int(value) if type(value) is float and value.is_integer() else value
-    return lambda value: str(value).lower() if type(value) is bool else value
+        return {float: lambda value: int(value) if value.is_integer() else value}
+    return {bool: lambda value: str(value).lower()}
+
+
+def _as_json(value: Any) -> str:
+    """Encode a value without its null characters, which PostgreSQL cannot store."""
+    text = _encode(value).decode()
+    return _NULL_ESCAPE.sub(r"\1", text) if "\\u0000" in text else text
 
 
 def _as_timestamp(value: Any) -> Any:

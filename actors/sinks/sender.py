@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import ipaddress
+import re
 import socket
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from email.utils import mktime_tz, parsedate_tz
 from functools import partial
 from typing import Any
@@ -18,15 +20,23 @@ from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from actors.sinks.consumer import DeliveryError, DestinationGoneError, UndeliverableError
-from actors.sinks.http_pool import HttpPool, Response
+from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UndeliverableError
+from actors.sinks.http_pool import HttpPool, Response, UnansweredError
 from actors.sinks.urls import REFUSED_NETWORKS, Network, is_refused
+from cluster.config.sinks import REFUSING_STATUSES
 
 TIMEOUT_S = 15.0
 NEXT_ADDRESS_S = 0.25
 """How long a connection attempt has before the host's next address is tried too (RFC 8305)."""
-UNDELIVERABLE = (400, 413, 422)
-"""The statuses that blame the request's content, so that a retry would fail too."""
+DUPLICATE = 409
+"""The status of a receiver that already has the notification."""
+SEE_OTHER = (302, 303)
+"""The redirects that can follow a processed request, and that gates such as login pages send too."""
+UNAVAILABLE = (502, 503, 504)
+
+_LOGIN_WORDS = re.compile(r"log[-_]?[io]n|sign[-_]?in|(?<![a-z])(?:o?auth|sso|saml)")
+_RESULT_WORDS = re.compile(r"(?<![a-z])(?:result|thank|success|done|echo)")
+"""Google Apps Script redirects to `/macros/echo`."""
 
 
 class WebhookSender:
@@ -38,6 +48,9 @@ class WebhookSender:
         timeout_s: The time limit for a whole request, including its response.
         ca: A PEM file with the CA certificates to trust. None uses the system's trust store.
         refused: The networks to which no connection is made, whatever a host name resolves to.
+        proxy: An HTTP proxy. It resolves the host names, so `refused` then applies only to literal addresses.
+        accepted_statuses: Further statuses that count as a delivery.
+        refused_statuses: Further statuses that blame the request.
     """
 
     def __init__(
@@ -47,17 +60,26 @@ class WebhookSender:
         ca: str | None = None,
         refused: Sequence[Network] = REFUSED_NETWORKS,
         resolver: AbstractResolver | None = None,
+        proxy: URL | None = None,
+        accepted_statuses: Collection[int] = (),
+        refused_statuses: Collection[int] = (),
     ) -> None:
+        self._has_proxy = proxy is not None
+        self._accepted_statuses = accepted_statuses
+        self._refused_statuses = refused_statuses
         self._timeout_s = timeout_s
         self._refused = refused
         self._resolver = resolver
-        self._pool = HttpPool(self._connect, None if ca is None else ssl.create_default_context(cafile=ca))
+        self._pool = HttpPool(self._connect, None if ca is None else ssl.create_default_context(cafile=ca), proxy)
 
     async def _connect(self, host: str, port: int) -> socket.socket:
         try:
             addresses = [str(ipaddress.ip_address(host))]
         except ValueError:
-            found = await (self._resolver or ThreadedResolver()).resolve(host, port, socket.AF_UNSPEC)
+            try:
+                found = await (self._resolver or ThreadedResolver()).resolve(host, port, socket.AF_UNSPEC)
+            except UnicodeError as error:
+                raise OSError("the host name is invalid") from error
             addresses = [one["host"] for one in found]
         infos_of = partial(socket.getaddrinfo, port=port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         return await aiohappyeyeballs.start_connection(
@@ -68,40 +90,80 @@ class WebhookSender:
 
     def _open_socket(self, address_info: Any) -> socket.socket:
         family, kind, protocol, _, address = address_info
-        if is_refused(address[0], self._refused):
-            raise PermissionError(errno.EACCES, f"webhooks may not connect to {address[0]}")
+        self._check(address[0])
         return socket.socket(family, kind, protocol)
 
+    def _check(self, address: str) -> None:
+        if is_refused(address, self._refused):
+            raise PermissionError(errno.EACCES, f"webhooks may not connect to {address}")
+
     async def post(self, url: URL, body: bytes, headers: Mapping[str, str], method: str = "POST") -> int:
-        """Send one request, and return its 2xx status. Error messages omit the URL's path, which may be a secret.
+        """Send one request, and return its status if that means a delivery.
+
+        Error messages omit the URL's path, which may be a secret.
 
         Raises:
-            UndeliverableError: The status is 400, 413 or 422.
+            UndeliverableError: The status blames the request, or a redirect leaves open whether it was processed.
+            SuspectError: The server closed the connection without a response, although it answers other requests.
             DestinationGoneError: The status is 410.
             DeliveryError: The status is any other, or there is no response in time.
             ValueError: A header is invalid.
         """
         response = Response()
         try:
+            if self._has_proxy:
+                with contextlib.suppress(ValueError):  # a host name
+                    self._check(url.host or "")
             async with asyncio.timeout(self._timeout_s):
                 await self._pool.request(method, url, headers, body, response)
         except OSError as error:
             if not response.status:  # otherwise only the body is incomplete, and the status decides
                 cause = f"no response within {self._timeout_s:g} s" if isinstance(error, TimeoutError) else error
-                raise DeliveryError(f"{url.host}:{url.port}: {cause}") from error
+                is_suspect = isinstance(error, UnansweredError) and await self._probe(url) not in (0, *UNAVAILABLE)
+                raise (SuspectError if is_suspect else DeliveryError)(f"{url.host}:{url.port}: {cause}") from error
         status, text = response.status, response.body
-        if 200 <= status < 300:
+        if 200 <= status < 300 or status in self._accepted_statuses:
             return status
+        if status not in self._refused_statuses:
+            if status == DUPLICATE:
+                return status
+            if status in SEE_OTHER and not _is_named(_LOGIN_WORDS, url, response.location):
+                if _is_named(_RESULT_WORDS, url, response.location):
+                    return status
+                # A gate in front of the receiver redirects every request. Otherwise the receiver may have processed
+                # this one, so that a retry would duplicate it, or may not have, so that acknowledging would lose it.
+                if (probed := await self._probe(url)) not in (0, *UNAVAILABLE) and not 300 <= probed < 400:
+                    raise UndeliverableError(
+                        f"{url.host}:{url.port} responded with status {status} and an unknown page; "
+                        f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
+                    )
         detail = "redirects are not followed" if 300 <= status < 400 else text.decode(errors="replace").strip()
         reason = f"{url.host}:{url.port} responded with status {status}{': ' if detail else ''}{detail[:160]}"
-        if status in UNDELIVERABLE:
+        if status in REFUSING_STATUSES or status in self._refused_statuses:
             raise UndeliverableError(reason)
         if status == 410:
             raise DestinationGoneError(reason)
         raise DeliveryError(reason, retry_after_s(response.retry_after, time.time()))
 
+    async def _probe(self, url: URL) -> int:
+        """Return the status of a request without content, or 0.
+
+        Connecting would prove nothing, because a port forwarder accepts connections while its server is down.
+        """
+        response = Response()
+        with contextlib.suppress(OSError):
+            async with asyncio.timeout(min(self._timeout_s, TIMEOUT_S)):
+                await self._pool.request("OPTIONS", url, {"Connection": "close"}, b"", response)
+        return response.status
+
     async def close(self) -> None:
         self._pool.close()
+
+
+def _is_named(words: re.Pattern[str], url: URL, location: str) -> bool:
+    """Return whether a redirect's host or path has one of the words, other than those that `url` has too."""
+    own, target = (set(words.findall(one.partition("?")[0].lower())) for one in (str(url), location))
+    return bool(target - own)
 
 
 def retry_after_s(header: str, now_s: float) -> float:

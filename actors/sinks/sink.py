@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import secrets
 import time
@@ -11,14 +12,15 @@ from typing import Any
 import msgspec
 
 from actors.commands.failures import EXTRA_OF
+from actors.connecting import internal_client, local_client
 from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress
 from actors.sinks.files import read_setting
-from actors.web.connecting import internal_client, local_client
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.config import Config
 from cluster.config.sinks import SESSION_PREFIX, SESSION_VARIABLE, Sink
-from cluster.errors import ConfigError, KittiwakeError, RefusedError, SessionError
+from cluster.coordinator.sinks import sink_signature
+from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedError, SessionError
 from cluster.past import NOW, Past, split_past, with_past
 from cluster.users.names import INTERNAL_USER, prefix_of
 
@@ -72,6 +74,10 @@ class SinkRunner:
         self._text = subscription_text(settings, config)
         self.has_previous_filter = False
         """Whether the queue of an earlier filter is still being delivered."""
+        self._has_queue = False
+        """Whether the durable session has the configured subscription."""
+        self._failing = time.monotonic(), 0
+        """Since when the sink has been unable to start, and how many notifications it had finished by then."""
         self._retry_s = retry_s
         self._progress = Progress("starting" if settings.enabled else "disabled")
         self._consumer: Consumer | None = None
@@ -86,7 +92,13 @@ class SinkRunner:
         """Return the sink's row for `kittiwake sink list` and the metrics."""
         settings = self._settings
         facts = {"kind": settings.kind, "filter": settings.filter, "client_id": client_id_of(self._name, settings)}
-        return {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
+        row = {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
+        row |= {"signature": sink_signature(self._name, settings, self._config), "has_queue": self._has_queue}
+        if row["state"] in ("starting", "failed"):  # without a consumer, assume that notifications wait
+            row["stalled_s"] = time.monotonic() - self._failing[0]
+        if row.get("last_loss") is not None:
+            row["last_loss_s"] = max(0.0, time.time() - row["last_loss"])
+        return row
 
     async def run(self) -> None:
         """Run the sink until cancelled."""
@@ -101,8 +113,11 @@ class SinkRunner:
                     log.exception("sink %s has failed", self._name)
                 self._progress.record_failure(f"sink {self._name}", error)
                 self._progress.state = "failed"
-            if time.monotonic() - begun_s > RESTART_S_MAX:
+            finished = self._progress.delivered + self._progress.dead_letters
+            if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
                 delay_s = self._retry_s[0]
+            if has_lasted or finished != self._failing[1]:
+                self._failing = time.monotonic(), finished
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
 
@@ -126,10 +141,11 @@ class SinkRunner:
         session = str(client.context[SESSION_VARIABLE])
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
         held = [await client.take_up(number) for number in client.held]
-        held = held or [await client.subscribe(self._text, policy=self._settings.policy)]
+        current = await self._collect(client, held)
+        self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
             self._consumer = Consumer(f"sink {self._name}", client, destination, self._progress, self._retry_s)
-            following = self._follow_filter(client, self._consumer, held)
+            following = self._follow_filter(client, self._consumer, current, held)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             try:
                 done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -145,33 +161,56 @@ class SinkRunner:
                 self._consumer.refresh()
                 self._consumer = None
 
-    async def _follow_filter(self, client: Client, consumer: Consumer, held: list[Subscription]) -> None:
-        """Replace the session's subscriptions by the configured one, and raise the reason if the broker ends that.
+    async def _collect(self, client: Client, held: list[Subscription]) -> Subscription:
+        """Return a subscription that matches at least what the sink asks for, without waiting for the destination.
 
-        Closing a subscription discards its queue. So one that cannot be updated stays open until the consumer has
-        caught up, and then briefly overlaps the new one.
+        One with the same rule is reused whatever its policy and `since` clause, because a second one would duplicate
+        its notifications for as long as the destination is down.
+        """
+        policy, (filter, rule, past) = self._settings.policy, _parts(self._text)
+        for one in sorted(held, key=lambda one: (one.policy, _parts(one.filter)[2]) != (policy, past)):
+            own, own_rule, own_past = _parts(one.filter)
+            if own_rule != rule or (own_past is not None and self._config.output.path is None):
+                continue  # without an output, the broker has ended it
+            if own == filter or (own_past is not None and own.endswith(f") or ({filter})")):
+                return one
+            if not has_shared_rule(one.filter):
+                with contextlib.suppress(FilterError):  # the two filters together can exceed a limit
+                    # The backlog in the stored output is read with the present filter, which must still match it.
+                    await one.update(filter if own_past is None else f"({own}) or ({filter})")
+                    return one
+        return await client.subscribe(self._text, policy=policy)
+
+    def _is_configured(self, subscription: Subscription) -> bool:
+        return (subscription.policy, _parts(subscription.filter)) == (self._settings.policy, _parts(self._text))
+
+    async def _follow_filter(
+        self, client: Client, consumer: Consumer, current: Subscription, held: list[Subscription]
+    ) -> None:
+        """Leave only the configured subscription open, and raise the reason if the broker ends that.
+
+        Closing a subscription discards its queue, so each one stays open until the consumer has caught up with it.
         """
         text, policy = self._text, self._settings.policy
-        current = next((one for one in held if one.policy == policy and _can_update(one.filter, text)), None)
-        previous = [one for one in held if one is not current]
-        self.has_previous_filter = True
-        if current is not None and current.filter != text:
-            await current.update(text)
-        if current is None:
-            await consumer.catch_up()
-            current = await client.subscribe(text, policy=policy)
-        for subscription in previous:
-            await consumer.catch_up()
-            await subscription.close()
+        if not self._is_configured(current):
+            await consumer.catch_up(current)
+            if (current.policy, _parts(current.filter)[2]) == (policy, _parts(text)[2]):
+                await current.update(text)
+            else:
+                current = await client.subscribe(text, policy=policy)
+        for subscription in held:
+            if subscription is not current:
+                await consumer.catch_up(subscription)
+                await subscription.close()
         self.has_previous_filter = False
         await current.take()  # returns no notifications, because the consumer reads them all
         raise RefusedError("the subscription has ended", code="closed")
 
 
-def _can_update(held: str, wanted: str) -> bool:
-    """Return whether two subscriptions have the same `since` clause and the same rule."""
-    has_same_rule = split_rule(held)[1] == split_rule(wanted)[1] and not has_shared_rule(held)
-    return held == wanted or (has_same_rule and split_past(held)[1] == split_past(wanted)[1])
+def _parts(text: str) -> tuple[str, str, Past | None]:
+    """Return a subscription's filter, rule and `since` clause."""
+    plain, past = split_past(text)
+    return *split_rule(plain.strip()), past
 
 
 def subscription_text(settings: Sink, config: Config) -> str:

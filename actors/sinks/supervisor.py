@@ -10,8 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import math
 import os
 import secrets
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
@@ -19,6 +21,7 @@ import msgspec
 
 from actors.child_process import ChildProcess
 from actors.commands.admin_client import admin_of, read_run_file
+from actors.logs import Info
 from actors.sinks.sink import client_id_of
 from actors.startup.run_files import RunFile
 from actors.startup.run_record import locate
@@ -27,6 +30,7 @@ from cluster.admin import Admin
 from cluster.config import Config
 from cluster.config.changes import with_changes
 from cluster.config.sinks import SESSION_PREFIX, Sink
+from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
 from cluster.users.names import INTERNAL_USER
 
@@ -35,7 +39,9 @@ RELOADED = "sinks.json"
 POLL_S = 0.5
 START_S = 20.0
 """How long to wait for the sinks to subscribe."""
-NOT_STARTED = "some sinks have not started yet; see `kittiwake sink list`"
+NOT_STARTED = "some sinks have not started yet, and may miss publications; see `kittiwake sink list`"
+QUIET_S = 5.0
+"""How long publishers may wait at the start before that is logged."""
 
 
 class ReloadedSinks(msgspec.Struct):
@@ -88,16 +94,36 @@ def _is_starting(row: dict[str, Any]) -> bool:
 
 
 async def wait_for_start(admin: Admin, revision: str | None = None) -> bool:
-    """Wait until every sink, of this revision if one is given, has subscribed or failed. Return False after START_S."""
+    """Wait until every sink, of this revision if one is given, has subscribed or failed, for up to START_S.
+
+    Return whether all of them receive what is published from now on.
+    """
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(START_S):
             while True:
                 with contextlib.suppress(KittiwakeError):
                     report = await admin.sinks()
                     if revision in (None, report["revision"]) and not any(map(_is_starting, report["sinks"].values())):
-                        return True
+                        rows = report["sinks"].values()
+                        return all(row["state"] == "disabled" or row.get("has_queue", True) for row in rows)
                 await asyncio.sleep(POLL_S / 10)
     return False
+
+
+async def wait_for_receivers(admin: Admin, log: Callable[[str], None]) -> None:
+    """Wait until a cluster admits publishers and its sinks have started. Log a long wait, and what is missing."""
+    log_at_s = time.monotonic() + QUIET_S
+    with contextlib.suppress(KittiwakeError, TimeoutError):  # the launcher's watch reports a failing cluster
+        async with asyncio.timeout(HOLD_MS / 1000 + START_S):
+            while (state := await admin._receivers())["holds"]:
+                if state["waiting"] and time.monotonic() > log_at_s:
+                    log_at_s = math.inf
+                    log(Info(f"publishers wait for {', '.join(state['waiting'])} to subscribe"))
+                await asyncio.sleep(POLL_S / 10)
+        if missed := ", ".join(state["missed"]):
+            log(f"NOT RECEIVING: {missed} could not subscribe at the start; `kittiwake status` has the reason")
+    if not await wait_for_start(admin):
+        log(NOT_STARTED)
 
 
 async def supervise_sinks(
@@ -150,8 +176,8 @@ def _wanted(document: bytes | None, configured: ReloadedSinks) -> ReloadedSinks:
 
 
 @contextlib.asynccontextmanager
-async def running_sinks(config: Config, log: Callable[[str], None]) -> AsyncIterator[None]:
-    """Run the sinks of a cluster that this process has started. The block is entered once they have subscribed."""
+async def starting_sinks(config: Config, log: Callable[[str], None]) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Run the sinks of a cluster that this process has started. Yield a function that waits until it is ready."""
 
     async def read_reloaded() -> bytes | None:
         return _read_file(config)
@@ -159,9 +185,15 @@ async def running_sinks(config: Config, log: Callable[[str], None]) -> AsyncIter
     run = read_run_file(config)
     supervisor = asyncio.create_task(supervise_sinks(config, run, read_reloaded, log))
     try:
-        if config.sinks and not await wait_for_start(admin_of(run, config=config)):
-            log(NOT_STARTED)
-        yield
+        yield lambda: wait_for_receivers(admin_of(run, config=config), log)
     finally:
         supervisor.cancel()
         await asyncio.wait([supervisor])
+
+
+@contextlib.asynccontextmanager
+async def running_sinks(config: Config, log: Callable[[str], None]) -> AsyncIterator[None]:
+    """Like `starting_sinks`, but enter the block once the cluster is ready."""
+    async with starting_sinks(config, log) as wait:
+        await wait()
+        yield

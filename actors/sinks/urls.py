@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Sequence
+from urllib.parse import quote
 
 from yarl import URL
 
@@ -34,7 +35,9 @@ def http_url(text: str) -> URL:
     try:
         url = URL(text)
         if url.scheme in ("http", "https") and url.host and url.port and text.isprintable() and " " not in text:
-            return url
+            # A query can be signed as it is written, and yarl would decode characters such as %2F in it.
+            query = quote(text.partition("#")[0].partition("?")[2], safe="%/?:@!$&'()*+,;=[]")
+            return URL(f"{url.with_query(None).with_fragment(None)}?{query}", encoded=True) if query else url
     except ValueError:
         pass
     raise ConfigError("the URL is not of the form http://HOST[:PORT]/PATH or https://HOST[:PORT]/PATH")

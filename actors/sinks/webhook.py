@@ -7,7 +7,7 @@ import hmac
 import html
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import msgspec
 from multidict import CIMultiDict
@@ -39,15 +39,24 @@ class WebhookDestination(Destination):
         self._headers = _headers(settings)
         if self._url.user is not None and "authorization" in map(str.lower, self._headers):
             raise ConfigError("the URL has a user name, so the headers cannot have Authorization too")
+        proxy = settings.proxy if settings.proxy_file is None else read_setting(settings.proxy_file)
+        if proxy is not None and not proxy.lower().startswith("http://"):
+            raise ConfigError("the proxy's URL is not of the form http://[USER:PASSWORD@]HOST:PORT")
         try:
-            self._sender = WebhookSender(settings.timeout_s, ca=settings.ca_file)
+            self._sender = WebhookSender(
+                settings.timeout_s,
+                ca=settings.ca_file,
+                proxy=None if proxy is None else http_url(proxy),
+                accepted_statuses=settings.accepted_statuses,
+                refused_statuses=settings.refused_statuses,
+            )
         except OSError as error:
             raise ConfigError(f"{settings.ca_file}: {error.strerror}") from error
 
     def order_key(self, notification: Notification) -> object:
         return None if self._settings.per is None else values_of(notification).get(self._settings.per)
 
-    async def write(self, batch: Sequence[Notification]) -> Mapping[int, str]:
+    async def write(self, batch: Sequence[Notification]) -> int:
         (notification,) = batch
         identity, now = message_id(self._sink, notification), str(int(time.time()))
         body = self._body(identity, notification)
@@ -56,7 +65,7 @@ class WebhookDestination(Destination):
             digests = (hmac.digest(key, f"{identity}.{now}.".encode() + body, "sha256") for key in self._keys)
             headers["webhook-signature"] = " ".join(f"v1,{base64.b64encode(one).decode()}" for one in digests)
         await self._sender.post(self._url, body, headers)
-        return {}
+        return 1
 
     def _body(self, identity: str, notification: Notification) -> bytes:
         settings = self._settings

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import time
+from collections.abc import Collection
+from pathlib import Path
 from typing import Any
 
 from cluster.errors import KittiwakeError
@@ -17,40 +19,58 @@ GONE_S = 30.0
 
 
 class RayFacts:
-    """Queries Ray for each machine's CPUs, the head's address and its use of Redis, for `kittiwake status`."""
+    """Queries Ray about its nodes and its head, for `kittiwake status`."""
 
     def __init__(self) -> None:
         self._probes: dict[str, Any] = {}
+        """The task that examines each node, by node ID, oldest first."""
 
     def read(self) -> dict[str, Any]:
-        """Return the CPUs by machine address, the head's address, and whether the head uses Redis (None: unknown)."""
-        ray = _ray()
+        """Return the CPUs by node address, the head's address, and whether the head uses Redis (None: unknown).
+
+        Under Kubernetes, where a node is a pod, `machines` has the boot ID of each address's machine, if it is known.
+        """
         facts: dict[str, Any] = {"cpus": {}, "head": None, "has_redis": None}
-        for node in ray.nodes():
-            if node["Alive"]:
-                address = node["NodeManagerAddress"]
-                facts["cpus"][address] = facts["cpus"].get(address, 0.0) + node["Resources"].get("CPU", 0.0)
-                if HEAD in node["Resources"]:
-                    facts |= {"head": address, "has_redis": self._has_redis(node["NodeID"])}
+        nodes = {node["NodeID"]: node for node in _ray().nodes() if node["Alive"]}
+        self._probes = {node: task for node, task in self._probes.items() if node in nodes}
+        for id, node in nodes.items():
+            address = node["NodeManagerAddress"]
+            facts["cpus"][address] = facts["cpus"].get(address, 0.0) + node["Resources"].get("CPU", 0.0)
+            if HEAD in node["Resources"]:
+                facts["head"] = address
+                facts["has_redis"], boot_id = self._examine([id]).get(id, (None, None))
+                if boot_id is not None:
+                    # A lost pod is listed for a day. If a new pod has its address, the new answer comes later.
+                    answers = self._examine(nodes).items()
+                    facts["machines"] = {nodes[one]["NodeManagerAddress"]: boot for one, (_, boot) in answers if boot}
         return facts
 
-    def _has_redis(self, head: str) -> bool | None:
-        """Return whether the head uses Redis, or None if unknown. Ray has no API, so a task reads its environment."""
+    def _examine(self, nodes: Collection[str]) -> dict[str, tuple[bool, str | None]]:
+        """Return for each node that has answered whether it uses Redis and, for a pod, the kernel's boot ID.
+
+        Ray has no API for either, so one task runs on each node. All pods of a machine share its kernel.
+        """
         ray = _ray()
 
-        def probe() -> bool:  # a local function is sent by value, so the head need not import Kittiwake
-            return bool(os.environ.get("RAY_REDIS_ADDRESS"))
+        def probe() -> tuple[bool, str | None]:  # a local function is sent by value, so no node must import Kittiwake
+            is_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+            boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip() if is_pod else None
+            return bool(os.environ.get("RAY_REDIS_ADDRESS")), boot_id
 
-        if head not in self._probes:
-            on_head = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(head, soft=False)
-            self._probes = {head: ray.remote(num_cpus=0, max_calls=1, scheduling_strategy=on_head)(probe).remote()}
-        try:
-            return bool(self._probes[head].future().result(timeout=2))
-        except TimeoutError:
-            return None
-        except ray.exceptions.RayError:
-            del self._probes[head]
-            return None
+        for node in nodes:
+            if node not in self._probes:
+                there = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(node, soft=False)
+                self._probes[node] = ray.remote(num_cpus=0, max_calls=1, scheduling_strategy=there)(probe).remote()
+        tasks = {node: task for node, task in self._probes.items() if node in nodes}
+        ready, _ = ray.wait(list(tasks.values()), num_returns=len(tasks), timeout=2)
+        answers = {}
+        for node, task in tasks.items():
+            try:
+                if task in ready:
+                    answers[node] = ray.get(task)
+            except ray.exceptions.RayError:
+                del self._probes[node]
+        return answers
 
 
 def coordinator_actors() -> list[Any]:

@@ -34,6 +34,10 @@ class StoreUnavailable(StoreError):
     """The store is unreachable, full or read-only. The caller waits and then repeats the call."""
 
 
+class DamagedFile(StoreError):
+    """A database fails its integrity check."""
+
+
 class Fenced(StoreError):
     """Another process has taken over what this process was writing, so this process must exit."""
 
@@ -70,7 +74,7 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
         path.chmod(0o600)
         if 0 < path.stat().st_size < HEADER_BYTES:
-            raise StoreError(f"{path}: file is torn")  # SQLite would treat it as an empty database
+            raise DamagedFile(f"{path}: file is torn")  # SQLite would treat it as an empty database
         # Autocommit, so only `transaction` starts a transaction. Different threads may use it, one at a time.
         database = sqlite3.connect(
             path, timeout=timeout_s, isolation_level=None, check_same_thread=False, factory=_Database
@@ -88,7 +92,7 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         database.execute(f"PRAGMA user_version = {file_format}")
         trouble = database.execute("PRAGMA quick_check(1)").fetchone()[0]
         if trouble != "ok":
-            raise StoreError(f"{path}: {trouble}")
+            raise DamagedFile(f"{path}: {trouble}")
     except BaseException as error:
         database.close()
         if isinstance(error, sqlite3.Error):

@@ -309,7 +309,7 @@ class OutputWriter:
     def _seal_step(self, asked: bool, stopping: bool) -> None:
         now_s, cuts = time.monotonic(), list(self._cuts)
         size = self._writer.open_bytes
-        old = now_s - self._rotated_s >= self._config.segment_age_s
+        old = now_s - self._rotated_s >= self._config.commit_age_s
         old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
         due = asked or stopping or old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
         full = self._rotate() if due else None

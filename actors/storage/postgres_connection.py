@@ -66,8 +66,7 @@ class PrimaryConnection(psycopg.Connection[Any]):
                 cursor = self._pipelined(statements)
         finally:
             self.remove_notice_handler(record)
-        if "SyncRepWaitForLSN" in notices:  # after pg_cancel_backend, PostgreSQL only warns and reports success
-            raise psycopg.OperationalError("the commit's wait for the synchronous standby was cancelled")
+        check_replicated(notices)
         return [] if cursor.description is None else cursor.fetchall()
 
     def _pipelined(self, statements: Sequence[Statement]) -> psycopg.Cursor[Any]:
@@ -102,7 +101,7 @@ class PrimaryConnection(psycopg.Connection[Any]):
                 ready = yield wanted
                 if not ready and time.monotonic() > due_s:
                     if self._server is None or self._has_new_primary():
-                        self._hang_up()
+                        hang_up(self)
                     due_s = time.monotonic() + OVERDUE_S
                 wanted = steps.send(ready)
         except StopIteration as done:
@@ -116,7 +115,14 @@ class PrimaryConnection(psycopg.Connection[Any]):
         except psycopg.Error:
             return False
 
-    def _hang_up(self) -> None:
-        """Make the call in progress fail like any call whose connection is lost."""
-        with socket.socket(fileno=os.dup(self.fileno())) as duplicate, contextlib.suppress(OSError):
-            duplicate.shutdown(socket.SHUT_RDWR)
+
+def check_replicated(notices: Sequence[str | None]) -> None:
+    """Raise psycopg.Error if a commit may have missed the synchronous standby, given its notices' source functions."""
+    if "SyncRepWaitForLSN" in notices:  # after pg_cancel_backend, PostgreSQL only warns and reports success
+        raise psycopg.OperationalError("the commit's wait for the synchronous standby was cancelled")
+
+
+def hang_up(connection: psycopg.BaseConnection[Any]) -> None:
+    """Make the call in progress fail like any call whose connection is lost."""
+    with socket.socket(fileno=os.dup(connection.fileno())) as duplicate, contextlib.suppress(OSError):
+        duplicate.shutdown(socket.SHUT_RDWR)

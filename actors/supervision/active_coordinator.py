@@ -83,13 +83,21 @@ class ActiveCoordinator:
         self._tasks: list[asyncio.Task[None]] = []
         self._growth: Growth | None = None
 
-    async def begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
+    async def begin(
+        self,
+        *,
+        fresh: bool,
+        running_on: bool,
+        first: Sequence[tuple[str, Any]] = (),
+        awaited: Sequence[str] | None = None,
+    ) -> tuple[str, int]:
         """Listen for broker processes, start them or adopt the running ones, and return the listening address.
 
         Args:
             fresh: Discard the state of an earlier cluster.
             running_on: This is a takeover: the slices are still running.
             first: Names and actors of the processes that the launcher started for the first slices.
+            awaited: The receivers for which publishers wait, or None at a takeover.
         """
         settings = self._settings
         self._store, incarnation = await self._succession.open_store(fresh=fresh)
@@ -97,7 +105,9 @@ class ActiveCoordinator:
             await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings))
         stored, history = self._store.read()
         members = [] if stored is None or stored.view is None else [*stored.view.members, *stored.leaving]
-        self._machine = Coordinator(settings, stored, history, cold=not running_on, awaits_users=not running_on)
+        self._machine = Coordinator(
+            settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited
+        )
         self._machine.process = {"pid": self.process.pid, "host": self.process.host, "incarnation": incarnation}
         host, port = self.process.host, 0
         if running_on:

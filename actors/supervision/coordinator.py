@@ -101,16 +101,19 @@ class CoordinatorActor:
         actor = ray.get_runtime_context().current_actor
         threading.Thread(target=_have_resumed, args=(actor, self._succession), daemon=True).start()
 
-    async def start(self, fresh: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
+    async def start(
+        self, fresh: bool, first: Sequence[tuple[str, Any]] = (), awaited: Sequence[str] = ()
+    ) -> tuple[str, int]:
         """Start the cluster as its first coordinator, and return the address that broker processes dial.
 
         Args:
             fresh: Discard an earlier cluster's state instead of restoring its view and sizes.
             first: Names and actors of the processes that the launcher started for the first slices.
+            awaited: The receivers that the launcher runs, for which publishers wait.
         """
         self._is_first = True
         await self._succession.take_first()
-        return await self._begin(fresh=fresh, running_on=False, first=first)
+        return await self._begin(fresh=fresh, running_on=False, first=first, awaited=awaited)
 
     async def resume(self) -> None:
         """Start waiting in the background to take over from the active coordinator. Idempotent."""
@@ -136,7 +139,14 @@ class CoordinatorActor:
         prepare_process(carries_data=False)
         self._waits.set()
 
-    async def _begin(self, *, fresh: bool, running_on: bool, first: Sequence[tuple[str, Any]] = ()) -> tuple[str, int]:
+    async def _begin(
+        self,
+        *,
+        fresh: bool,
+        running_on: bool,
+        first: Sequence[tuple[str, Any]] = (),
+        awaited: Sequence[str] | None = None,
+    ) -> tuple[str, int]:
         from actors.supervision.active_coordinator import ActiveCoordinator
 
         prepare_process(carries_data=False)
@@ -153,7 +163,7 @@ class CoordinatorActor:
             make_standby=self._make_standby,
         )
         try:
-            return await self._active.begin(fresh=fresh, running_on=running_on, first=first)
+            return await self._active.begin(fresh=fresh, running_on=running_on, first=first, awaited=awaited)
         except BaseException:
             self._active = None
             raise

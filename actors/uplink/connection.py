@@ -21,15 +21,14 @@ from cluster.client.address import (
     trouble_of,
     whole_url,
 )
-from cluster.client.core.backoff import STEADY_S, Backoff
+from cluster.client.core.backoff import STEADY_S, WORKING_S, Backoff
 from cluster.client.credentials import Credentials, Password
 from cluster.client.tls import Tls
 from cluster.errors import ConfigError
-from cluster.uplink.ends import End
+from cluster.uplink.ends import RETRY_S, End
 from cluster.uplink.settings import BrokerSettings
 
 CONNECT_S = 20.0
-BACKOFF_S = (0.1, 10.0)
 REDIRECTS_MAX = 3
 """Maximum consecutive reconnects without a delay."""
 
@@ -134,7 +133,7 @@ class EndConnection:
 
     async def run(self) -> None:
         """Connect again and again, until cancelled."""
-        backoff, connectors = Backoff(*BACKOFF_S, random.Random()), self._dialer.connectors
+        backoff, connectors = Backoff(*RETRY_S, random.Random()), self._dialer.connectors
         learnt: list[Connector] = []
         attempts = hurried = 0
         while True:
@@ -145,9 +144,11 @@ class EndConnection:
             reason, redirect = await ended
             opened_s, self._opened_s = self._opened_s, None
             if opened_s is not None:
-                # A line that breaks is tried again at once. A broker that soon ends the connection itself is not.
-                lasted_s = STEADY_S if reason == lost else time.monotonic() - opened_s
-                backoff.connection_lost(time.monotonic(), lasted_s)
+                # A line that has worked is tried again at once. A broker that soon ends the connection itself is not.
+                lasted_s = time.monotonic() - opened_s
+                has_worked = reason == lost and (lasted_s >= WORKING_S or self._end.has_carried)
+                backoff.connection_lost(time.monotonic(), STEADY_S if has_worked else lasted_s)
+            least_s, self._end.retry_delay_s, self._end.has_carried = self._end.retry_delay_s, 0.0, False
             attempts += opened_s is None
             if redirect:
                 learnt, attempts = [self._dialer.resolve(redirect)], 0
@@ -158,7 +159,7 @@ class EndConnection:
                 log.warning("no connection to %s: %s; trying again", self._dialer.name, reason)
                 self._logged = reason
             hurried = 0
-            await asyncio.sleep(backoff.next_delay_s(time.monotonic(), ""))
+            await asyncio.sleep(max(backoff.next_delay_s(time.monotonic(), ""), least_s))
 
     async def _connection(self, connector: Connector) -> str:
         """Run one connection, and return why it has ended."""
@@ -194,6 +195,7 @@ class EndConnection:
         reason = reason if end.closing is None or self._transport is None else end.closing
         redirect, end.redirect = end.redirect, ""
         end.trouble, self._transport = reason or "reconnecting", None
+        end.is_outage |= not end.is_open
         self._disconnected(end)
         if not ended.done():
             ended.set_result((reason, redirect))

@@ -109,11 +109,13 @@ async def running_gateway(
         downward = running_uplink(
             directory / INBOX_FILE,
             INBOX,
-            Route(prefix, removes_prefix=True, select=from_elsewhere, expires_s=down.expires_s),
+            Route(removed_prefix=prefix, select=from_elsewhere, expires_s=down.expires_s),
             source=commands,
             source_dialer=dialer,
             destination=receiver,
             destination_dialer=home,
             privacy=NoPrivacyRules(),
         )
-        yield Gateway(up, await stack.enter_async_context(downward))
+        back = await stack.enter_async_context(downward)
+        up.opposite, back.opposite = back, up
+        yield Gateway(up, back)

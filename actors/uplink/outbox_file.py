@@ -5,15 +5,15 @@ from __future__ import annotations
 import contextlib
 import shutil
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from actors.storage.database import open_database, transaction
+from actors.storage.database import StoreError, open_database, transaction
 from actors.storage.full_disk import is_disk_full
-from cluster.uplink.store import DiskError, Numbered, Waiting
+from cluster.uplink.store import TAKEN_PREFIX, DiskError, Numbered, Waiting
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 FORMAT = 1
@@ -23,9 +23,12 @@ RESERVE_BYTES = 64 << 20
 
 SQLite needs space even to delete, so an outbox on a full disk could never drain.
 """
-BALLAST_BYTES = 8 << 20
-"""The size of a file that a backlog keeps beside it, and deletes if other files fill the disk."""
-BACKLOG_PAGES = 256
+BALLAST_BYTES, SMALL_BALLAST_BYTES = 8 << 20, 1 << 20
+"""The size of a file that the outbox keeps beside it, and deletes if other files fill the disk.
+
+The small size is enough for a checkpoint of an outbox of up to SMALL_PAGES.
+"""
+SMALL_PAGES = 64
 REFUSED_MAX, REFUSED_BYTES = 10_000, 4096
 """How many refused readings are kept. A larger one takes one place for each REFUSED_BYTES."""
 VACUUM_PAGES = 4096
@@ -53,7 +56,13 @@ class OutboxFile:
 
     def __init__(self, path: Path) -> None:
         self._path, self._ballast = path, path.with_name(f"{path.name}-reserve")
-        self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
+        try:
+            self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
+        except StoreError as error:
+            if not is_disk_full(error, path.parent):
+                raise
+            self._ballast.unlink(missing_ok=True)
+            self._database = open_database(path, FORMAT, SCHEMA, timeout_s=LOCK_WAIT_S)
 
     def close(self) -> None:
         with contextlib.suppress(sqlite3.Error):  # everything is committed, and only the checkpoint can fail
@@ -72,33 +81,39 @@ class OutboxFile:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
+        self._has_grown = False
         try:
             with self._errors(), transaction(self._database):
                 yield
         except DiskError as error:
-            if is_disk_full(error):
+            if is_disk_full(error, self._path.parent):
                 # After a checkpoint, the next transactions overwrite the write-ahead log instead of extending it.
                 with contextlib.suppress(OSError, sqlite3.Error):
                     self._ballast.unlink(missing_ok=True)
                     self._database.execute("PRAGMA wal_checkpoint(RESTART)")
             raise
+        if self._has_grown:
+            with contextlib.suppress(OSError, DiskError):  # the readings are stored, and the next ones try again
+                self._keep_ballast()
 
     def lacks_space(self) -> bool:
         with self._errors():
             usage = shutil.disk_usage(self._path.parent)
         missing_bytes = min(RESERVE_BYTES, usage.total // 10) - usage.free
         if missing_bytes <= 0:
-            self._keep_ballast(min(BALLAST_BYTES, -missing_bytes))
             return False
         [(pages,)], [(page_bytes,)] = self._rows("PRAGMA freelist_count"), self._rows("PRAGMA page_size")
         # An empty outbox must go on forwarding, although other files have filled the disk.
         return bool(pages * page_bytes < missing_bytes and self.waiting(0, 1, 1))
 
-    def _keep_ballast(self, size: int) -> None:
-        if not self._ballast.exists() and self._rows("PRAGMA page_count")[0][0] > BACKLOG_PAGES:
-            with self._errors():
-                self._ballast.touch(0o600)
-                self._ballast.write_bytes(bytes(size))
+    def _keep_ballast(self) -> None:
+        size = BALLAST_BYTES if self._rows("PRAGMA page_count")[0][0] > SMALL_PAGES else SMALL_BALLAST_BYTES
+        present = self._ballast.stat().st_size if self._ballast.exists() else 0
+        # With at most half of the free space, so that it does not take back what it has just released.
+        if present < size and (more := min(size, shutil.disk_usage(self._path.parent).free // 2) - present) > 0:
+            self._ballast.touch(0o600)
+            with self._ballast.open("ab") as file:
+                file.write(bytes(more))
 
     def load(self, name: str) -> bytes | None:
         return next((value for (value,) in self._rows("SELECT value FROM state WHERE name = ?", name)), None)
@@ -107,6 +122,7 @@ class OutboxFile:
         self._rows("REPLACE INTO state VALUES (?, ?)", name, value)
 
     def append(self, readings: Sequence[Waiting]) -> None:
+        self._has_grown |= bool(readings)
         newest = {one.key: one.place for one in readings if one.key is not None}
         self._database.executemany("INSERT INTO waiting VALUES (?, ?, ?)", readings)
         self._database.executemany("UPDATE waiting SET key = NULL WHERE key = ? AND +place < ?", newest.items())
@@ -145,10 +161,19 @@ class OutboxFile:
         until = None if until_us == UNTIL_UNPUBLISHED else until_us
         self._rows("REPLACE INTO retained VALUES (?, ?, ?)", key, sent_key, until)
 
+    def retained(self, key: str) -> str | None:
+        return next((sent for (sent,) in self._rows("SELECT sent_key FROM retained WHERE key = ?", key)), None)
+
+    def delete_fingerprints(self, kept: Collection[str]) -> None:
+        waiting = "SELECT ?1 || key FROM waiting WHERE key IS NOT NULL"
+        rows = self._rows(f"SELECT key FROM retained WHERE instr(key, ?1) = 1 AND key NOT IN ({waiting})", TAKEN_PREFIX)
+        others = (row for row in rows if row[0].removeprefix(TAKEN_PREFIX) not in kept)
+        self._database.executemany("DELETE FROM retained WHERE key = ?", others)
+
     def pop_retained(self, key: str) -> str | None:
-        found = self._rows("SELECT sent_key FROM retained WHERE key = ?", key)
+        sent_key = self.retained(key)
         self._rows("DELETE FROM retained WHERE key = ?", key)
-        return next((sent_key for (sent_key,) in found), None)
+        return sent_key
 
     def tidy(self, running_us: int) -> None:
         self._rows("DELETE FROM retained WHERE until_us < ?", running_us)

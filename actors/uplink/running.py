@@ -15,6 +15,9 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from msgspec.structs import replace
+
+from actors.storage.damage import damaged_files, open_or_replace
 from actors.uplink.connection import Dialer, EndConnection, log, uptime_us
 from actors.uplink.outbox_file import OutboxFile
 from cluster.output.folders import boot_id
@@ -41,12 +44,17 @@ def _now() -> Now:
 class RunningUplink:
     """An uplink that `running_uplink` has started."""
 
-    def __init__(self, machine: Uplink, source: Dialer, destination: Dialer, thread: ThreadPoolExecutor) -> None:
-        self._machine, self._thread = machine, thread
+    def __init__(
+        self, machine: Uplink, source: Dialer, destination: Dialer, thread: ThreadPoolExecutor, damaged: list[Path]
+    ) -> None:
+        self._machine, self._thread, self._damaged = machine, thread, damaged
         self._posted: list[Callable[[], None]] = []
         self._wake = asyncio.Event()
         self._subscribed = asyncio.Event()
         self._status = machine.status()
+        self.opposite: RunningUplink | None = None
+        """The uplink in the other direction, whose destination is this one's source."""
+        self._sessions_lost = 0
         self._loss_logged_s: float | None = None
         self.connections = [
             EndConnection(end, dialer, self._post, machine.disconnected)
@@ -55,7 +63,9 @@ class RunningUplink:
 
     def status(self) -> UplinkStatus:
         """Return the status after the last turn."""
-        return self._status
+        if self._damaged:
+            self._damaged = damaged_files(self._damaged[0].parent)
+        return replace(self._status, damaged=[str(one) for one in self._damaged])
 
     async def subscribed(self) -> None:
         """Wait until the source has answered the subscriptions, so that it keeps readings for the uplink."""
@@ -117,6 +127,10 @@ class RunningUplink:
         former, self._status = self._status, status
         if self._machine.source.is_subscribed:
             self._subscribed.set()
+        if self.opposite is not None and self._sessions_lost < self._machine.sessions_lost:
+            # A broker that has lost a durable session has probably lost its retained values with it.
+            self._sessions_lost = self._machine.sessions_lost
+            self.opposite._post(partial(self.opposite._machine.retained.lose, self._machine.source.state_id))
         for problem in status.problems:
             if problem not in former.problems and status.source_connected:
                 log.warning("%s", problem)
@@ -147,21 +161,21 @@ async def running_uplink(
     An internal error of the uplink cancels the body of the context, and is raised from it.
 
     Raises:
-        StoreError: The outbox is damaged, read-only, or used by another process.
+        StoreError: The outbox is read-only, of a newer format, or used by another process.
     """
-    with contextlib.closing(await asyncio.to_thread(OutboxFile, path)) as store, ThreadPoolExecutor(1) as thread:
-        machine = Uplink(
-            store,
-            settings,
-            route,
-            source,
-            destination,
-            privacy,
-            instance=secrets.randbits(63),
-            boot_id=boot_id(),
-            now=_now(),
-        )
-        uplink = RunningUplink(machine, source_dialer, destination_dialer, thread)
+
+    def load() -> tuple[OutboxFile, Uplink]:
+        store, parts = OutboxFile(path), (settings, route, source, destination, privacy)
+        try:
+            return store, Uplink(store, *parts, instance=secrets.randbits(63), boot_id=boot_id(), now=_now())
+        except BaseException:
+            store.close()
+            raise
+
+    (store, machine), damage = await asyncio.to_thread(open_or_replace, path, load, "the readings in it")
+    machine.damage = damage
+    with contextlib.closing(store), ThreadPoolExecutor(1) as thread:
+        uplink = RunningUplink(machine, source_dialer, destination_dialer, thread, damaged_files(path.parent))
         try:
             async with asyncio.TaskGroup() as group:
                 tasks = [group.create_task(one.run()) for one in uplink.connections]

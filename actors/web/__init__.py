@@ -17,7 +17,6 @@
     output, users    read the cluster's matched output and its users file
     listening        the server's listening socket
     runner           serves an application on a socket, also for NGSI-v2
-    connecting       the server's connection to the cluster
     child, __main__  run the server as a child process of `kittiwake up` or `demo`
     addresses        the URLs that those commands print
     vendor           copies the page's JavaScript libraries from npm

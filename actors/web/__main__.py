@@ -15,7 +15,7 @@ from actors.child_process import exit_if_hung, open_stdin
 async def _serve(listener: socket.socket) -> None:
     import msgspec
 
-    from actors.web.connecting import local_client
+    from actors.connecting import local_client
     from actors.web.server import serve_for_ever
     from actors.web.site import Site
     from cluster.config import Config

@@ -206,7 +206,7 @@ class Feed:
         """
         while True:
             incomplete, self._incomplete = self._incomplete, set()
-            await asyncio.sleep(HISTORY_LAG_S)
+            await asyncio.sleep(HISTORY_LAG_S + self._history.extra_lag_s)
             idle = {one.quantity for one in self._portal.pictures if not self._portal.city[one.quantity].is_live}
             for quantity in incomplete | idle:
                 await asyncio.wait([self._filling(quantity)])

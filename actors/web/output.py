@@ -19,6 +19,7 @@ from cluster.wire.results import PER_ATTRIBUTE
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from cluster.output.listing import SharedListing
     from cluster.output.reader import Log
 
 T = TypeVar("T")
@@ -31,20 +32,34 @@ ROWS_AT_ONCE = 256
 A step takes about TURN_S.
 """
 
+_listings: dict[str, SharedListing] = {}
+"""The listing of each output on object storage, by URI. All histories and the console share it, and its connection."""
 
-def open_output(config: Config) -> Log | None:
+
+def open_output(config: Config, max_age_s: float = 0.0) -> Log | None:
     """Return a snapshot of the committed part of the log of matched publications, or None if there is no log.
 
-    Blocks, and imports pyarrow on the first call. Raises OutputError or OSError.
+    The snapshot of a log on object storage may be up to `max_age_s` old. Blocks, and imports pyarrow on the first call.
+    Raises OutputError or OSError.
     """
     if config.output.path is None:
         return None
-    from actors.storage.output_storage import output_places
+    from actors.storage.output_storage import output_location, output_places
+    from cluster.output.listing import SharedListing
     from cluster.output.manifest import FOLDER
-    from cluster.output.reader import log_on
+    from cluster.output.reader import Log, log_on
+    from cluster.output.remote_disk import RemoteDisk
 
-    disk, _ = output_places(config)
-    return log_on(disk) if disk.names(FOLDER) else None
+    location = output_location(config)
+    if (listing := _listings.get(location)) is None:
+        disk, _ = output_places(config)
+        if not isinstance(disk, RemoteDisk):
+            return log_on(disk) if disk.names(FOLDER) else None
+        listing = _listings.setdefault(location, SharedListing(disk))
+    listing.update(max_age_s)
+    log = Log(listing.disk)
+    log.refresh(listing)
+    return log if listing.names(FOLDER) else None
 
 
 async def tables_of(log: Log, slot: int, offsets: range, columns: list[str]) -> AsyncIterator[pa.Table]:

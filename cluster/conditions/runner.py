@@ -74,6 +74,12 @@ class ConditionRunner:
         self._following: int | None = None
         """The sequence number required of the next publication on this connection; None before the first."""
 
+    @property
+    def oldest(self) -> int | None:
+        """The number of the oldest result that has not been acknowledged, or None."""
+        queue = self._in_flight or self._waiting
+        return queue[0].number if queue else None
+
     def receive(self, frame: frames.ServerFrame, now_us: int) -> list[frames.ClientFrame]:
         """Handle a frame from the connection point, and return the frames to send in reply."""
         name, generation = self.definition.name, self.definition.generation

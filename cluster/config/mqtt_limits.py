@@ -16,6 +16,8 @@ PACKET_BYTES = 3_000_000
 A payload of this size still fits in a subscriber's default queue after base64 encoding.
 """
 TIMEOUT_MS = 60_000
+FORWARDING_BYTES = 32 << 10
+"""The space in a frame for what the encoding and an uplink add to a message."""
 
 
 class MqttLimits(NamedTuple):
@@ -24,6 +26,8 @@ class MqttLimits(NamedTuple):
     """Time allowed between opening the socket and CONNECT."""
     partial_packet_ms: int
     """How long a client may send nothing in the middle of a packet."""
+    forwarded_frame_bytes: int
+    """The maximum size of a frame from an uplink or link, which must hold the largest message in base64."""
 
 
 def mqtt_limits(config: Config) -> MqttLimits:
@@ -36,4 +40,5 @@ def mqtt_limits(config: Config) -> MqttLimits:
         packet_bytes,
         TIMEOUT_MS if limits.login_ms == defaults.login_ms else limits.login_ms,
         TIMEOUT_MS if limits.partial_frame_ms == defaults.partial_frame_ms else limits.partial_frame_ms,
+        packet_bytes * 4 // 3 + FORWARDING_BYTES if packet_bytes >= PACKET_BYTES else limits.frame_bytes,
     )

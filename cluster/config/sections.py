@@ -351,7 +351,8 @@ class OutputSettings(Settings, frozen=True):
     all: true also writes publications that match no subscription, with empty subscription and client columns. Rejected
     publications are never written. Subscriptions with `since` need this setting.
     segment_bytes: A segment is committed, which makes its publications readable, when it reaches this size.
-    segment_age_s: A segment is committed at this age at the latest.
+    segment_age_s: A segment is committed at this age at the latest. null is 5 s, or 60 s on object storage, where each
+    segment costs requests.
     compact_below_bytes: Segments of the same day that are smaller than this are merged.
     compact_to_bytes: Target size of a merged segment.
     retention_age_s: Segments older than this are deleted, so a row may stay a quarter longer. null keeps them.
@@ -373,7 +374,7 @@ class OutputSettings(Settings, frozen=True):
     path: str | None = None
     all: bool = False
     segment_bytes: Annotated[int, Meta(ge=4096, le=1 << 30)] = 16 << 20
-    segment_age_s: Annotated[float, Meta(gt=0, le=3600)] = 5.0
+    segment_age_s: Annotated[float, Meta(gt=0, le=3600)] | None = None
     compact_below_bytes: Annotated[int, Meta(ge=0)] = 8 << 20
     compact_to_bytes: Positive = 64 << 20
     retention_age_s: Positive | None = None
@@ -384,6 +385,16 @@ class OutputSettings(Settings, frozen=True):
     credentials_file: str | None = None
     backlog_bytes: Positive = 256 << 20
     budget_bytes: Positive | None = None
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the segments are in object storage or on another remote file system."""
+        return self.path is not None and "://" in self.path and not self.path.startswith("file://")
+
+    @property
+    def commit_age_s(self) -> float:
+        """`segment_age_s`, or its default for this path."""
+        return self.segment_age_s or (60.0 if self.is_remote else 5.0)
 
 
 LOCAL_OUTPUT = OutputSettings(path="output", all=True, retention_age_s=7 * 86_400, budget_bytes=8 << 30)

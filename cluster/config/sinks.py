@@ -17,12 +17,15 @@ SESSION_VARIABLE = "sink_session"
 """The context variable that marks a sink's durable session. It is a random id, because session numbers can repeat."""
 SINKS_MAX = 100
 DESTINATIONS = ("webhook", "apprise", "postgres", "kafka")
+REFUSING_STATUSES = (400, 413, 422)
+"""The HTTP statuses that blame the request's content, so that a retry would fail too."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 _SQL_TYPE = re.compile(r"[A-Za-z][A-Za-z0-9_ ]*(\(\d+(, ?\d+)?\))?")
 _SQL_NAME_BYTES = 63
 
 Seconds = Annotated[float, Meta(gt=0)]
+Status = Annotated[int, Meta(ge=300, le=599)]
 Section = TypeVar("Section", bound=Settings)
 
 
@@ -40,6 +43,10 @@ class WebhookSink(Settings, frozen=True):
     per: An attribute. Up to 16 requests are then in flight, in order for each of its values.
     timeout_s: The time limit for a request.
     give_up_s: How long a notification is retried before it becomes a dead letter.
+    accepted_statuses: Further response statuses that count as a delivery.
+    refused_statuses: Further response statuses that make the notification a dead letter, such as 404.
+    proxy: An HTTP proxy for the requests, as `http://HOST:PORT`.
+    proxy_file: A file with the proxy's URL, for `http://USER:PASSWORD@HOST:PORT`.
     """
 
     url: str | None = None
@@ -53,6 +60,10 @@ class WebhookSink(Settings, frozen=True):
     per: str | None = None
     timeout_s: Seconds = 15.0
     give_up_s: Seconds = 86_400.0
+    accepted_statuses: tuple[Status, ...] = ()
+    refused_statuses: tuple[Status, ...] = ()
+    proxy: str | None = None
+    proxy_file: str | None = None
 
 
 class AppriseSink(Settings, frozen=True):
@@ -164,6 +175,12 @@ def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
             yield (key,), "needs exactly one of url and url_file"
     if sink.webhook is not None and not re.match("(?i)https?://", sink.webhook.url or "http://"):
         yield ("webhook", "url"), "must begin with http:// or https://"
+    if sink.webhook is not None and not re.match("(?i)http://", sink.webhook.proxy or "http://"):
+        yield ("webhook", "proxy"), "must begin with http://"
+    if sink.webhook is not None and None not in (sink.webhook.proxy, sink.webhook.proxy_file):
+        yield ("webhook",), "needs at most one of proxy and proxy_file"
+    if sink.webhook is not None and set(sink.webhook.accepted_statuses) & set(sink.webhook.refused_statuses):
+        yield ("webhook", "refused_statuses"), "has a status that is also in accepted_statuses"
     if sink.postgres is not None:
         parts = sink.postgres.table.split(".")
         if len(parts) > 2 or not all(map(_is_sql_name, parts)):

@@ -112,7 +112,7 @@ class ClientRequests:
             return False
         elif type(frame) is frames.Compressed:
             connection.decompressor = connection.decompressor or Decompressor()
-            inner = connection.decompressor.decompress(frame, self._parts.connections.frame_bytes)
+            inner = connection.decompressor.decompress(frame, connection.frame_bytes)
             connection.allowance -= len(inner.payload) // DECOMPRESS_BYTES_PER_US
             return self.handle(connection, inner)
         else:

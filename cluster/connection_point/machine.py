@@ -390,4 +390,5 @@ class ConnectionPoint:
             **parts.folds.gauges(),
             **parts.replays.gauges(),
             **parts.interest.gauges(),
+            **self._conditions.gauges(),
         }

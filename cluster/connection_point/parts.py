@@ -124,7 +124,9 @@ class Parts:
         interest = self.interest = InterestTracker(
             config, clock, membership, table, out, channel, self.source_directory
         )
-        changes = self.changes = Changes(membership, table, out, incarnation, forwarder, interest.subscription_changed)
+        changes = self.changes = Changes(
+            membership, table, out, incarnation, forwarder, interest.subscription_changed, validity.replacing.watch
+        )
 
         # The lifecycle and migration of connections and sessions.
         connections = self.connections = Connections(
@@ -138,8 +140,7 @@ class Parts:
             clock, membership, out, publication_intake.outcomes, validity.store
         )
         self.detached_publishers = DetachedPublishers(clock, membership, table, sessions, publication_intake, finished)
-        if config.valid.forwarded:
-            validity.report_withdrawal = self.detached_publishers.report_withdrawal
+        validity.report = self.detached_publishers.report
         mqtt_sessions = self.mqtt_sessions = MqttSessions(
             clock, table, out, gate, journal, self.detached_publishers, finished
         )

@@ -23,6 +23,7 @@ from cluster.messages import (
     AboutHandover,
     AboutMetrics,
     Acknowledge,
+    AdmitPublishers,
     AskBrokerMetrics,
     BringSession,
     BrokerMetrics,
@@ -185,8 +186,12 @@ class PeerMessages:
                 parts.client_departure.move_clients(addresses, number)
                 parts.availability.update()
                 self._forwarded.leave(addresses)
+            case AdmitPublishers():
+                parts.publication_intake.credit.is_held = False
             case Serve():
+                parts.publication_intake.credit.is_held = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
+                self._membership.lineage = message.lineage
                 parts.client_departure.stay()
                 parts.login.stops = False
                 parts.durable_sessions.register()

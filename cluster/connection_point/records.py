@@ -105,6 +105,8 @@ class Connection:
     """The running traces of this client."""
     abort_reason: str = ""
     """Why the broker ends this MQTT connection without a Bye frame, as after a missed keep-alive."""
+    frame_bytes: int = 0
+    """The maximum size of the client's frames, from its login on."""
     decompressor: Decompressor | None = None
     """The state of the client's compressed frames, from the first one on."""
 

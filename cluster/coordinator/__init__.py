@@ -40,6 +40,8 @@
     reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points
     sinks              keeps the sink process's latest report
+    start_gate         makes publishers wait until the receivers of a starting cluster are ready
+    health             collects the facts for the health verdict
     requests           dispatches operator requests
 
 Each component receives its dependencies as constructor arguments.

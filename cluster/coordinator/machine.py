@@ -22,7 +22,7 @@ takes its slot (`recovery.py`); scaling pauses until then. A dead matcher with a
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -33,6 +33,7 @@ from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
+from cluster.coordinator.health import HealthWatch
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.logins import Logins
 from cluster.coordinator.measures import ClusterMeasures
@@ -50,6 +51,7 @@ from cluster.coordinator.roster import Roster
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SinkReports
+from cluster.coordinator.start_gate import StartGate
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.stored_state import Operation, StoredState
@@ -57,6 +59,7 @@ from cluster.coordinator.target import COPIES, sizes_in, slices_in
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
+from cluster.health import Fault
 from cluster.messages import (
     CONNECTION_POINT,
     Answer,
@@ -115,6 +118,7 @@ class Coordinator:
         history: The operations that previous incarnations persisted.
         cold: Whether the whole cluster was stopped, so that no slice is running.
         awaits_users: Whether to refuse clients until an operator request supplies the user list.
+        awaited: The receivers that the launcher runs (`start_gate.py`). None at a takeover.
     """
 
     def __init__(
@@ -125,13 +129,14 @@ class Coordinator:
         *,
         cold: bool = False,
         awaits_users: bool = False,
+        awaited: Collection[str] | None = None,
     ) -> None:
         shared = self._shared = SharedState(config, stored or StoredState())
         self._stores_all_in = config.output.path if config.output.all else None
         if awaits_users:
             shared.stored.users = None
         if cold:
-            shared.stored.reload = None
+            shared.stored.reload = shared.stored.awaited = None
         placement = self._placement = Placement(shared, config)
         roster = self._roster = Roster(shared, placement)
         queries = self._queries = Queries()
@@ -153,10 +158,12 @@ class Coordinator:
         self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
-        self.sinks = SinkReports(shared, config.sinks)
+        self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
+        self._gate = StartGate(shared, config, self.sinks, awaited)
+        self.health = HealthWatch(shared, self.sinks, self._gate)
         self._requests = OperatorRequests(
-            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads
+            shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self.health
         )
         self._cold = cold
         self._name = config.name
@@ -181,7 +188,7 @@ class Coordinator:
 
     def needs_ticks(self) -> bool:
         """Return whether a late Tick could delay a change of the cluster, or the detection of a silent slice."""
-        return not self.calm or self._watcher.is_timeout_near()
+        return not self.calm or self._shared.holds_publishers or self._watcher.is_timeout_near()
 
     @property
     def machines(self) -> Machines:
@@ -259,8 +266,11 @@ class Coordinator:
                 if self._balancing is not None:
                     self._balancing.tick()
                 self._conditions.tick()
+                self.health.tick()
             case _:
                 pass
+        if shared.holds_publishers:
+            self._gate.advance()
         return self._taken()
 
     def _is(self, peer: Peer, incarnation: int) -> bool:
@@ -275,6 +285,7 @@ class Coordinator:
         record = self._shared.records[peer]
         match message:
             case Heartbeat(counters):
+                self.health.counted(record.counters, counters)
                 record.counters = counters
             case Report():
                 record.measured_before, record.measured = record.measured, message
@@ -344,7 +355,12 @@ class Coordinator:
         document["drains"] = self.drains.all_progress()
         if sinks := self.sinks.answer()["sinks"]:
             document["sinks"] = sinks
+        document["health"] = msgspec.to_builtins(self.health.faults(document))
         return document | {"environment": self.environment} if self.environment else document
+
+    def faults(self) -> list[Fault]:
+        """Return the health verdict, which is also the key `health` of the status."""
+        return self.health.faults(self._status.document(self.process, self.metrics_address))
 
     def observed(self) -> Observed:
         """Return a snapshot of the cluster for the autoscaler."""

@@ -9,6 +9,7 @@ import msgspec
 
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
+from cluster.coordinator.health import HealthWatch
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.referrals import ReferralDistribution
@@ -48,6 +49,7 @@ class OperatorRequests:
         drains: Drains,
         sinks: SinkReports,
         reloads: Reloads,
+        health: HealthWatch,
     ) -> None:
         self._shared = shared
         self._operations = operations
@@ -58,6 +60,7 @@ class OperatorRequests:
         self._drains = drains
         self._sinks = sinks
         self._reloads = reloads
+        self._health = health
         self.referrals = ReferralDistribution(shared)
 
     def answer(self, request: OperatorRequest, autoscaler: Autoscaler | None) -> Answer:
@@ -90,6 +93,8 @@ class OperatorRequests:
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
+                case "receivers":
+                    document = self._health.answer(arguments.get("uplink"))
                 case "failed_logins":
                     document = {}
                     for code, count in msgspec.convert(arguments, dict[Refusal, Count]).items():

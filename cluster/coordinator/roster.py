@@ -98,7 +98,8 @@ class Roster:
         if self._shared.stored.users is None:
             return  # `UserDistribution` calls this again when the list arrives
         send_witnesses(self._shared)
-        serve = Serve(epoch, self._shared.stored.cluster, self._shared.stored.stored_since)
+        stored = self._shared.stored
+        serve = Serve(epoch, stored.cluster, stored.stored_since, self._shared.holds_publishers, stored.lineage)
         for slot in connection_points:
             peer = Peer(CONNECTION_POINT, slot)
             self._shared.records[peer].accepts_clients = True

@@ -68,6 +68,11 @@ class SharedState:
             return self.now_ms - record.heard_ms > self.lost_ms
         return silence_ms > self.lost_ms or self.machines.is_silent(record.node)
 
+    @property
+    def holds_publishers(self) -> bool:
+        """Whether publishers wait for the receivers of a starting cluster (`start_gate.py`)."""
+        return self.stored.awaited is not None
+
     def persist(self, operation: Operation | None = None) -> None:
         """Persist the coordinator's state, and optionally a scaling operation, before any later instruction runs."""
         entry = None if operation is None else (operation.number, encode_operation(operation))

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import hashlib
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
 
+from cluster.config import Config
+from cluster.config.sinks import Sink
 from cluster.coordinator.shared import SharedState
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
 
 SILENT_MS = 15_000
 """After this long without a report, the sinks count as down."""
+
+
+def sink_signature(name: str, sink: Sink, config: Config) -> str:
+    """Return a digest of the settings that decide what a sink's queue collects."""
+    settings = name, sink.user, sink.policy, sink.subscription, config.output.path is not None
+    return hashlib.sha256(repr(settings).encode()).hexdigest()[:32]
 
 
 class Report(msgspec.Struct):
@@ -23,9 +32,13 @@ class Report(msgspec.Struct):
 
 
 class SinkReports:
-    def __init__(self, shared: SharedState, names: Iterable[str]) -> None:
+    def __init__(self, shared: SharedState, config: Config) -> None:
         self._shared = shared
-        self._report = Report("", {name: {"state": "starting"} for name in names})
+        rows = {
+            name: {"state": "starting" if one.enabled else "disabled", "signature": sink_signature(name, one, config)}
+            for name, one in config.sinks.items()
+        }
+        self._report = Report("", rows)
         self._heard_ms = 0
 
     def answer(self, report: object = None) -> dict[str, Any]:
@@ -33,10 +46,30 @@ class SinkReports:
         now_ms = self._shared.now_ms
         if report is not None:
             self._report, self._heard_ms = msgspec.convert(report, Report), now_ms
+            self._record_queues()
         self._heard_ms = self._heard_ms or now_ms
-        change = {"state": "down"} if now_ms - self._heard_ms > SILENT_MS else {}
-        sinks = {name: row | change for name, row in self._report.sinks.items()}
+        silent_ms = now_ms - self._heard_ms
+        sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}
+        for row in sinks.values() if silent_ms > SILENT_MS else ():
+            if row["state"] != "disabled":
+                row |= {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}
         return {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
+
+    def _has_queue(self, row: Mapping[str, Any]) -> bool:
+        """Return whether a durable session collects what the sink's present settings ask for."""
+        client_id = self._shared.stored.sink_queues.get(row.get("signature", ""), "")
+        return bool(row.get("has_queue") or self._shared.sessions.kept_at(client_id))
+
+    def _record_queues(self) -> None:
+        stored = self._shared.stored
+        queues = {
+            row["signature"]: row["client_id"]
+            for row in self._report.sinks.values()
+            if "signature" in row and (row.get("has_queue") or row["signature"] in stored.sink_queues)
+        }
+        if queues != stored.sink_queues:
+            stored.sink_queues = queues
+            self._shared.persist()
 
     def series(self) -> Iterator[Series]:
         rows = {name: row for name, row in self.answer()["sinks"].items() if row["state"] != "disabled"}

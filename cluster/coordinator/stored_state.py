@@ -64,6 +64,12 @@ class StoredState(msgspec.Struct, array_like=True):
     """Since when the cluster has run with `output.all`, or None if it does not."""
     reload: Reload | None = None
     """The changes to the configuration since the cluster started. Cleared on a cold start."""
+    sink_queues: dict[str, str] = {}
+    """The client id of each sink that has subscribed, by `sink_signature`."""
+    awaited: list[str] | None = None
+    """While publishers wait (`start_gate.py`), the receivers that the launcher runs. Otherwise None."""
+    lineage: str = ""
+    """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
 
     def note_output(self, path: str | None, now_us: int) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

@@ -287,7 +287,8 @@ class ExitPoint:
         skips: list[int] = []  # the number of leading duplicates in each run
         rejected = 0
         first = 0
-        for run in share.runs:
+        runs, share.runs = share.runs, []
+        for run in runs:
             key = (run.publisher, run.instance)
             publisher = self._publisher(key, run)
             duplicates = 0
@@ -296,10 +297,8 @@ class ExitPoint:
                 skipped.update(range(first, first + duplicates))
                 self.counters["duplicates"] += duplicates
             skips.append(duplicates)
-            last = run.first_sequence + run.count - 1
-            if duplicates < run.count:
-                publisher.released = last
-            pending = Pending(0, run.client, last, [], False, (0, 0, duplicates))
+            share.runs.append(publisher.release(run) if duplicates < run.count else run)
+            pending = Pending(0, run.client, run.first_sequence + run.count - 1, [], False, (0, 0, duplicates))
             if results[0].rejected or (duplicates and publisher.refused):
                 found_rejected = [
                     (run.first_sequence + at - first, reason)

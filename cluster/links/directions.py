@@ -10,7 +10,7 @@ other subscribed after the last real subscriber has left. It does count for sens
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import product
@@ -59,6 +59,10 @@ class LinkOptions:
     sends_all: bool = False
     prefix: str = ""
     """Text to put before the topics, which ends with a slash, or ""."""
+    removed_prefix: str = ""
+    """Text to remove first from the topics that begin with it, likewise."""
+    client_id: str = ""
+    """The client id at an MQTT broker, or "" to derive one."""
     mqtt_version: int = 5
     """4 for MQTT 3.1.1, or 5."""
     session_s: int = 86_400
@@ -75,8 +79,12 @@ class LinkOptions:
             "--back-topic is for an MQTT broker; between clusters, each one runs a link to the other": (
                 self.back_topics and not (from_mqtt or to_mqtt)
             ),
+            "--client-id is for an MQTT broker": self.client_id and not (from_mqtt or to_mqtt),
             f"--prefix {self.prefix!r} cannot begin a topic; it must have no wildcard, and no leading $": (
                 self.prefix and (not is_topic(self.prefix) or self.prefix.startswith("$"))
+            ),
+            f"--remove-prefix {self.removed_prefix!r} cannot begin a topic; it must have no wildcard": (
+                self.removed_prefix and not is_topic(self.removed_prefix)
             ),
         }
         if mistake := next((text for text, is_made in mistakes.items() if is_made), ""):
@@ -92,13 +100,22 @@ class LinkOptions:
             hint = "; a reading crosses only one link" if self.filter and ORIGIN_CLUSTER in self.filter.text else ""
             raise ConfigError(f"--filter and --topic: {error.reason}{hint}") from error
         if self.mqtt_version < 5:
-            # With a prefix, the forward topics gain it and the backward ones lose it, so compare them with the prefix.
-            for forward, back in product(self.topics or ["#"], self.back_topics):
-                if _overlap((self.prefix + forward).split("/"), back.split("/")):
+            for forward, back in product(self._renamed_topics(), self.back_topics):
+                if _overlap(forward.split("/"), back.split("/")):
                     raise ConfigError(
-                        f"the topics {self.prefix}{forward} and {back} overlap, and MQTT 3.1.1 cannot recognise a "
+                        f"the topics {forward} and {back} overlap, and MQTT 3.1.1 cannot recognise a "
                         "message that returns; use topics that do not overlap, or MQTT 5"
                     )
+
+    def _renamed_topics(self) -> Iterator[str]:
+        """Yield topic filters that cover the forwarded topics as they are at the destination."""
+        removed = self.removed_prefix.split("/")[:-1]
+        for topic in self.topics or ["#"]:
+            levels = topic.split("/")
+            if removed and _overlap(levels, [*removed, "+", "#"]):
+                yield self.prefix + ("/".join(levels[len(removed) :]) or "#")
+            if not (removed and topic.startswith(self.removed_prefix)):
+                yield self.prefix + topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +144,7 @@ class Link:
         destination = _LinkDestination(self.cluster)
 
         def select(reading: Reading) -> Reading | None:
-            if not _may_cross(reading, options.topics):
+            if not _may_cross(reading, options.topics, self.cluster):
                 return None
             if reading.is_notice:  # it withdraws only what this link has left retained
                 return reading if always else None
@@ -137,31 +154,40 @@ class Link:
                 reading.content = reading.content and replace(reading.content, retain=False)
             return reading
 
-        return Direction(source, destination, Route(options.prefix, select=select, stamp=self._stamp), sends_all)
+        return Direction(source, destination, self._route(select, self._stamp), sends_all)
 
     def to_mqtt(self, *, is_back: bool = False) -> Direction:
-        """Forward to an MQTT broker. With `is_back`, forward `back_topics`, and remove the prefix."""
+        """Forward to an MQTT broker. With `is_back`, forward `back_topics`, and undo the prefixes."""
         options = self.options
         topics = options.back_topics if is_back else options.topics
         scope = _within(None if is_back else options.filter, topics)
         source = self._source(scope, [scope])
-        route = Route(options.prefix, is_back, lambda one: one if _may_cross(one, topics) else None, key_by_topic)
-        return Direction(source, MqttDestination(self._mqtt_id("out"), options.mqtt_version, self.cluster), route, True)
+        route = self._route(lambda one: one if _may_cross(one, topics, self.cluster) else None, key_by_topic, is_back)
+        client_id = self._mqtt_id("out", is_back)
+        destination = MqttDestination(client_id, options.mqtt_version, self.cluster, options.session_s)
+        return Direction(source, destination, route, True)
 
     def from_mqtt(self, payloads: PayloadReader, epoch_us: int, *, is_back: bool = False) -> Direction:
         """Forward from an MQTT broker, except for the cluster's own readings. See `MqttSource` and `to_mqtt`."""
 
         def select(reading: Reading) -> Reading | None:
-            return None if _claimed_origin(reading) == self.cluster else reading
+            return None if _has_left(reading, self.cluster) else reading
 
         def stamp(reading: Reading) -> None:
             reading.attributes[ORIGIN_CLUSTER] = _claimed_origin(reading) or f"mqtt:{self.name}"
 
         options = self.options
         topics = options.back_topics if is_back else options.topics
-        source = MqttSource(self._mqtt_id("in"), options.mqtt_version, topics, payloads, options.session_s, epoch_us)
+        client_id = self._mqtt_id("in", is_back)
+        source = MqttSource(client_id, options.mqtt_version, topics, payloads, options.session_s, epoch_us)
         destination = PublishingDestination(f"/link/from/{self._short_name}", compress=False, asks_interest=False)
-        return Direction(source, destination, Route(options.prefix, is_back, select, stamp), True)
+        return Direction(source, destination, self._route(select, stamp, is_back), True)
+
+    def _route(
+        self, select: Callable[[Reading], Reading | None], stamp: Callable[[Reading], None], is_back: bool = False
+    ) -> Route:
+        added, removed = self.options.prefix, self.options.removed_prefix
+        return Route(removed, added, select, stamp) if is_back else Route(added, removed, select, stamp)
 
     def _stamp(self, reading: Reading) -> None:
         origin = Origin(self.cluster, time=reading.time_us / 1e6)
@@ -178,8 +204,10 @@ class Link:
     def _short_name(self) -> str:
         return self.name if len(self.name.encode()) <= 60 else sha256(self.name.encode()).hexdigest()[:16]
 
-    def _mqtt_id(self, direction: str) -> str:
-        """Return a client id of 23 letters and digits, which every MQTT broker must accept."""
+    def _mqtt_id(self, direction: str, is_back: bool) -> str:
+        """Return the given client id, or one of 23 letters and digits, which every MQTT broker must accept."""
+        if self.options.client_id:
+            return self.options.client_id + "-back" * is_back
         return "kittiwake" + sha256(f"{self.cluster} {self.name} {direction}".encode()).hexdigest()[:14]
 
 
@@ -218,17 +246,23 @@ def _text(tree: Tree) -> str:
     return Filter.from_tree(tree).text
 
 
-def _may_cross(reading: Reading, topics: Sequence[str]) -> bool:
+def _may_cross(reading: Reading, topics: Sequence[str], cluster: str) -> bool:
     """Apply the tests that a subscription cannot express.
 
     The result of a condition stays, because its permissions refer to the users of its own cluster. So does what
     the cluster's own services publish: the state of the NGSI server, and the commands that have come down to an edge.
+    A message that another broker's bridge has brought back must not leave again.
     """
-    if reading.publisher.startswith((PUBLISHER_PREFIX, f"{INTERNAL_USER}/")):
+    if reading.publisher.startswith((PUBLISHER_PREFIX, f"{INTERNAL_USER}/")) or _has_left(reading, cluster):
         return False
     topic = reading.attributes.get("topic")
     topic = topic if isinstance(topic, str) else topic_of_client(reading.publisher)
     return not topics or reading.is_notice or any(topic_matches(one, topic) for one in topics)
+
+
+def _has_left(reading: Reading, cluster: str) -> bool:
+    """Return whether an MQTT message has been forwarded from this cluster before."""
+    return reading.content is not None and (ORIGIN_CLUSTER, cluster) in reading.content.user_property
 
 
 def _claimed_origin(reading: Reading) -> str:

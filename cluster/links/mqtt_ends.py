@@ -2,7 +2,7 @@
 
 MQTT cannot recognise a message that is sent again on a new connection, so these ends deliver at least once. With
 MQTT 5, a message carries the id of its cluster as the user property `origin.cluster`, by which a link in the opposite
-direction recognises it.
+direction recognises it. The ids of earlier clusters stay before it, so that a loop through several bridges ends too.
 """
 
 from __future__ import annotations
@@ -53,6 +53,12 @@ ARRIVALS_MAX, ARRIVAL_BYTES_MAX = 50_000, 64 << 20
 _PACKET_IDS: Final = 65_535
 _UNNAMED: Final = "link"
 """Stands for a publisher whose name the privacy rules hide."""
+_OUTAGES: Final = {
+    *(Reason.SUCCESS, Reason.SERVER_BUSY, Reason.SERVER_SHUTTING_DOWN, Reason.KEEP_ALIVE_TIMEOUT),
+    *(Reason.SESSION_TAKEN_OVER, Reason.MESSAGE_RATE_TOO_HIGH, Reason.QUOTA_EXCEEDED, Reason.ADMINISTRATIVE_ACTION),
+    *(Reason.USE_ANOTHER_SERVER, Reason.SERVER_MOVED, Reason.CONNECTION_RATE_EXCEEDED, Reason.MAXIMUM_CONNECT_TIME),
+}
+"""The reasons of a DISCONNECT that are no message's fault."""
 _LIMITS: Final = MqttSettings()
 
 
@@ -89,6 +95,7 @@ class _MqttEnd(End):
                 self.closing = f"the broker has sent invalid MQTT: {packet.text}"
             elif isinstance(packet, DisconnectPacket):
                 self.closing = f"the broker has disconnected: {_words(packet.reason, packet.properties)}"
+                self.is_outage = packet.reason in _OUTAGES
             elif self.is_open:
                 self._handle(packet, uptime_us)
             elif not isinstance(packet, ConnackPacket):
@@ -106,6 +113,7 @@ class _MqttEnd(End):
         patience_us = 2 * self._keep_alive_us if self.is_open else 1_000_000 * LOGIN_S
         if uptime_us - self._heard_us > patience_us:
             self.closing = f"nothing was heard of the broker for {patience_us // 1_000_000} s"
+            self.is_outage = True
         elif self.is_open and 2 * (uptime_us - self._pinged_us) >= self._keep_alive_us:
             self._pinged_us = uptime_us
             self._write(PingreqPacket())
@@ -142,12 +150,23 @@ class MqttSource(_MqttEnd, Source):
         self._payloads = payloads
         self._epoch_us = epoch_us
         self._unacknowledged: list[int] = []
-        self._bytes = 0
+        self._bytes = self._request = 0
+        self.hides_retained = version < 5
 
     def _opened(self, connack: ConnackPacket) -> None:
-        if not (connack.session_present and self.is_subscribed):
-            requests = (TopicRequest(one, 1, retain_as_published=True, retain_handling=1) for one in self._topics)
-            self._write(SubscribePacket(1, tuple(requests)))
+        if self.owes_retained or not (connack.session_present and self.is_subscribed):
+            self._subscribe()
+
+    def request_retained(self) -> None:
+        self.owes_retained = True
+        if self.is_open:
+            self._subscribe()
+
+    def _subscribe(self) -> None:
+        handling = 0 if self.owes_retained else 1  # 1 asks for retained messages only if the subscription is new
+        requests = (TopicRequest(one, 1, retain_as_published=True, retain_handling=handling) for one in self._topics)
+        self._request = self._request % _PACKET_IDS + 1
+        self._write(SubscribePacket(self._request, tuple(requests)))
 
     def _handle(self, packet: Packet, uptime_us: int) -> None:
         if isinstance(packet, PublishPacket):
@@ -157,6 +176,7 @@ class MqttSource(_MqttEnd, Source):
             refused = [f"{topic} ({_words(reason)})" for topic, reason in answers if reason >= Reason.UNSPECIFIED_ERROR]
             self.problem = f"the broker refuses the subscription to {', '.join(refused)}" if refused else ""
             self.is_subscribed = not refused
+            self.owes_retained &= packet.packet_id != self._request
 
     def _take(self, packet: PublishPacket, uptime_us: int) -> None:
         if len(self.arrivals) >= ARRIVALS_MAX or self._bytes > ARRIVAL_BYTES_MAX:
@@ -173,7 +193,8 @@ class MqttSource(_MqttEnd, Source):
                 self.lost += 1
             else:
                 self._bytes += len(publication)
-                self.arrivals.append(Arrival(publication, "", 0, 0, self._epoch_us + uptime_us))
+                is_replay = packet.retain and self.hides_retained
+                self.arrivals.append(Arrival(publication, "", 0, 0, self._epoch_us + uptime_us, is_replay))
         if packet.qos:
             self._unacknowledged.append(packet.packet_id)
         if not self.arrivals:
@@ -195,10 +216,12 @@ class MqttDestination(_MqttEnd, Destination):
 
     Args:
         origin: The id of the cluster that the readings come from.
+        expires_s: How long an MQTT 5 broker keeps the session, whose only use is to show that the broker has its state.
     """
 
-    def __init__(self, client_id: str, version: int, origin: str) -> None:
-        super().__init__(ConnectPacket(version=version, client_id=client_id, keep_alive=KEEP_ALIVE_S))
+    def __init__(self, client_id: str, version: int, origin: str, expires_s: int = 86_400) -> None:
+        login = ConnectPacket(version=version, client_id=client_id, clean_start=False, keep_alive=KEEP_ALIVE_S)
+        super().__init__(replace(login, properties=Properties(session_expiry_interval=expires_s)))
         self._origin = (ORIGIN_CLUSTER, origin)
         self._in_flight: dict[int, int | str] = {}
         """The sequence number, or the withdrawn key, of each unacknowledged message by packet id, oldest first."""
@@ -208,6 +231,7 @@ class MqttDestination(_MqttEnd, Destination):
 
     def _opened(self, connack: ConnackPacket) -> None:
         self.knows_interest = True
+        self.has_lost_session |= not connack.session_present and connack.properties.session_expiry_interval != 0
         if connack.properties.maximum_qos == 0:
             self.closing = "the broker does not support QoS 1"
 
@@ -289,7 +313,7 @@ class MqttDestination(_MqttEnd, Destination):
             content_type=content.content_type,
             response_topic=content.response_topic,
             correlation_data=content.correlation_data,
-            user_property=(*(pair for pair in content.user_property if pair[0] != ORIGIN_CLUSTER), self._origin),
+            user_property=(*(pair for pair in content.user_property if pair != self._origin), self._origin),
         )
         return PublishPacket(topic, content.payload, 1, bool(valid_ms), properties=properties)
 

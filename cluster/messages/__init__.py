@@ -169,6 +169,7 @@ from cluster.messages.interest import (
 )
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.messages.membership import (
+    AdmitPublishers,
     ClientsMoved,
     Drain,
     Emptied,
@@ -324,6 +325,7 @@ __all__ = [
     "AboutSession",
     "AboutValid",
     "Acknowledge",
+    "AdmitPublishers",
     "AdoptOutput",
     "Again",
     "AnnouncedSource",

@@ -63,6 +63,14 @@ class Serve(Message, frozen=True, array_like=True, tag=23, gc=False):
     """The cluster's id, which clients receive when they log in."""
     stored: StoredSince | None = None
     """Since when every publication has been stored, or None without `output.all`."""
+    holds_publishers: bool = False
+    """Whether publishers get no credit until AdmitPublishers."""
+    lineage: str = ""
+    """`StoredState.lineage`, which clients receive too."""
+
+
+class AdmitPublishers(Message, frozen=True, array_like=True, tag=68, gc=False):
+    """Coordinator to connection points: the sinks, conditions and uplink of a starting cluster can receive."""
 
 
 class Left(Message, frozen=True, array_like=True, tag=60, gc=False):
@@ -110,7 +118,18 @@ class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
 
 
 MembershipMessage = (
-    Join | Install | Installed | Serve | Left | Gone | MoveClients | Emptied | ClientsMoved | Drain | Witnesses
+    Join
+    | Install
+    | Installed
+    | Serve
+    | AdmitPublishers
+    | Left
+    | Gone
+    | MoveClients
+    | Emptied
+    | ClientsMoved
+    | Drain
+    | Witnesses
 )
 
 

@@ -163,6 +163,8 @@ class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     covered: int = -1
     refused: bytes = b""
     first: int = 1
+    accepted_us: int = 0
+    accepted: int = 0
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):

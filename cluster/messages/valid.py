@@ -133,6 +133,8 @@ class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content
 
     Under these keys, it is about to retain a newer publication from the same publisher.
     """
+    is_watched: bool = False
+    """Whether the sender knows of an uplink that needs notices of removed publications."""
 
 
 class ReplaceValid(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):

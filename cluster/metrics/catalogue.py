@@ -582,6 +582,13 @@ OUTPUT = (
     _gauge("output_pending_rows", EXIT_POINT, "Rows submitted to the output and not yet committed."),
 )
 
+HEALTH = _gauge(
+    "health_faults",
+    COORDINATOR,
+    "Reasons why the system is unhealthy. The cause is `stalled`, `lost` or `problem`. A link exports its own.",
+    labels=("kind", "name", "cause"),
+)
+
 SINKS = (
     _gauge(
         "sink_up",
@@ -666,6 +673,7 @@ METRICS: tuple[Metric, ...] = (
     *STATE,
     *CLUSTER,
     *OUTPUT,
+    HEALTH,
     *SINKS,
     *AUTOSCALER,
 )

@@ -1,7 +1,7 @@
 """The location attributes of entities, and geographical queries.
 
-Every kind of geometry is validated and stored, but queries apply only to points. A query that meets a line or an area
-fails, rather than use a point that stands for it.
+Every kind of geometry is validated and stored, but queries are exact only for points. A line or an area is compared by
+its bounding box. If that touches the query's, the query fails, rather than use a point that stands for the shape.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from cluster.ngsi.errors import NgsiError
 
 Point = tuple[float, float]
 """A latitude and a longitude, in degrees."""
+Bounds = tuple[float, float, geo.Ranges]
+"""A bounding box: its southern and northern latitude, and its ranges of longitudes."""
 
 GEO_TYPES: Final = frozenset(("geo:json", "geo:point", "geo:line", "geo:box", "geo:polygon"))
 _DEPTHS: Final = {"Point": 0, "MultiPoint": 1, "LineString": 1, "MultiLineString": 2, "Polygon": 2, "MultiPolygon": 3}
@@ -56,6 +58,23 @@ def point_of(type: str, value: Any) -> Point | None:
     return None
 
 
+def _corners(type: str, value: Any) -> list[Point]:
+    """Return all positions in a validated location attribute that is not a point."""
+    if type != "geo:json":
+        return [_point(one, type) for one in value]
+    positions = value["coordinates"]
+    for _ in range(_DEPTHS[value["type"]] - 1):
+        positions = [one for part in positions for one in part]
+    return [(one[1], one[0]) for one in positions]
+
+
+def _bounds(points: list[Point]) -> Bounds:
+    (south, north), (west, east) = ((min(values), max(values)) for values in zip(*points, strict=True))
+    if east - west > 180 or 90 in (-south, north):  # the shape may cross the date line, or a pole
+        west, east = -180, 180
+    return south, north, geo.longitude_ranges(west, east)
+
+
 class GeoQuery:
     """The parameters `georel`, `geometry` and `coords`, as a test of a point.
 
@@ -71,11 +90,13 @@ class GeoQuery:
         relation, *modifiers = georel.split(";")
         self.centre: Point | None = None
         self.matches: Callable[[Point], bool]
+        self._bounds, self._is_disjoint = _bounds(points), relation == "disjoint"
         if relation == "near":
             if geometry != "point":
                 raise NgsiError("georel=near needs geometry=point")
             self.centre = points[0]
             least, most = _distances(modifiers)
+            self._bounds = geo.circle_bounds(*points[0], most)
             self.matches = lambda point: least <= geo.metres_between(*point, *points[0]) <= most
         elif modifiers or relation not in ("coveredBy", "intersects", "disjoint", "equals"):
             raise NgsiError(f"georel is {georel[:64]!r}; it must be near, coveredBy, intersects, disjoint or equals")
@@ -85,7 +106,13 @@ class GeoQuery:
             self.matches = lambda point: [point] == points
         else:
             covers = _covers(geometry, points)
-            self.matches = lambda point: covers(point) != (relation == "disjoint")
+            self.matches = lambda point: covers(point) != self._is_disjoint
+
+    def matches_shape(self, type: str, value: Any) -> bool | None:
+        """Return whether a line or an area matches, or None if it is too close to tell by its bounding box."""
+        (south, north, ranges), (own_south, own_north, own_ranges) = _bounds(_corners(type, value)), self._bounds
+        overlaps = (max(one[0], own[0]) <= min(one[1], own[1]) for one in ranges for own in own_ranges)
+        return None if south <= own_north and own_south <= north and any(overlaps) else self._is_disjoint
 
 
 def _covers(geometry: str, points: list[Point]) -> Callable[[Point], bool]:

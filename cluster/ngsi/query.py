@@ -88,13 +88,13 @@ class Query:
             raise NgsiError(f"entities may be selected by at most {PATTERNS_MAX} patterns")
 
     def matches(self, entity: Entity) -> bool:
-        """Return whether the entity is selected. Raises NgsiError if that depends on a location that is no point."""
+        """Return whether the entity is selected. Raises NgsiError if that depends on a nearby line or area."""
         return (
             in_paths(entity.path, self._paths)
             and any(self._selects(one, entity) for one in (*self._by_id.get(entity.id, ()), *self._by_pattern))
             and not (self._having and self._having.isdisjoint(entity.attributes))
             and all(statement.matches(entity) for statement in self._statements)
-            and (self.geo is None or ((point := _position(entity)) is not None and self.geo.matches(point)))
+            and (self.geo is None or _is_located(entity, self.geo))
         )
 
     def _selects(self, one: Selector, entity: Entity) -> object:
@@ -115,16 +115,18 @@ class Query:
         return [(partial(_sort_key, name.removeprefix("!"), centre), name[0] == "!") for name in reversed(names)]
 
 
-def _position(entity: Entity) -> Point | None:
+def _is_located(entity: Entity, geo: GeoQuery) -> bool:
     for location in entity.locations:
-        if (point := point_of(location.type, location.value)) is None:
+        if (point := point_of(location.type, location.value)) is not None:
+            return geo.matches(point)
+        if (matches := geo.matches_shape(location.type, location.value)) is None:
             raise NgsiError(
-                f"geographical queries support only points, and the location of entity {entity.id} is not a point; "
-                "exclude it by type or q",
+                f"geographical queries support only points, and entity {entity.id} is a line or an area that may "
+                "match; exclude it by type or q",
                 "NotSupportedQuery",
             )
-        return point
-    return None
+        return matches
+    return False
 
 
 def _sort_key(name: str, centre: Point | None, entity: Entity) -> Any:
@@ -132,8 +134,10 @@ def _sort_key(name: str, centre: Point | None, entity: Entity) -> Any:
         return getattr(entity, name)
     if name in ("dateCreated", "dateModified"):
         return entity.created_us if name == "dateCreated" else entity.modified_us
-    if name == "geo:distance" and centre and (point := _position(entity)):
-        return metres_between(*point, *centre)
+    if name == "geo:distance" and centre:
+        for location in entity.locations:
+            if point := point_of(location.type, location.value):
+                return metres_between(*point, *centre)
     attribute = entity.builtin(name) or entity.attributes.get(name)
     value = None if attribute is None else attribute.value
     return _RANKS[type(value)], msgspec.json.encode(value) if isinstance(value, dict | list | None) else value

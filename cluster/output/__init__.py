@@ -18,6 +18,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     adopting     seals the write-ahead files of slots without an exit point
     running_lock marks the log as in use by a cluster
     reader       reads the log while it is being written
+    listing      lets readers follow a log on object storage with few requests
     evaluate     evaluates filters on Arrow batches
     subscribed   selects the rows that a subscriber would receive
     payloads     converts rows back to publications

@@ -16,6 +16,9 @@ from cluster.output.errors import ObjectStorageError
 from cluster.output.identity import ensure_id
 from cluster.output.manifest import Manifest, encode_line, manifest_name, manifest_named, read_newest, slot_folder
 
+LIST_EVERY = 16
+"""The number of copies after which the folder is listed again, to find the copies that late requests have left."""
+
 
 class ManifestPublisher:
     """Publishes the manifest of one writer (term) of one exit point's log."""
@@ -24,6 +27,8 @@ class ManifestPublisher:
         self._disk = disk
         self._number = 0
         self._published: tuple[int, int] | None = None
+        self._copies: list[str] = []
+        """The copies that the last call has left, or none if it failed."""
 
     def publish(self, manifest: Manifest) -> None:
         """Upload a committed manifest, unless it is unchanged since the last successful call. Raises OSError."""
@@ -36,11 +41,13 @@ class ManifestPublisher:
         folder = slot_folder(manifest.slot)
         self._number += 1
         name = manifest_name(manifest.term, self._number)
+        older, self._copies = self._copies, []
         write_whole(self._disk, folder, name, encode_line(manifest.checkpoint(), 0)[0])
-        older = [one for one in self._disk.names(folder) if manifest_named(one) and one < name]
+        if not older or self._number % LIST_EVERY == 0:
+            older = [one for one in self._disk.names(folder) if manifest_named(one) and one < name]
         for old in older[:-1]:  # a reader may just have listed the previous copy
             self._disk.remove(f"{folder}/{old}")
-        self._published = version
+        self._published, self._copies = version, [*older[-1:], name]
 
     def _check_not_ahead(self, manifest: Manifest) -> None:
         """Refuse to continue a log of which the store has an outdated manifest, as after a restore from a backup."""

@@ -20,7 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cluster.output.decoding import read_batches, read_segment
-from cluster.output.disk import Disk, open_disk
+from cluster.output.disk import Disk, ReadableDisk, open_disk
 from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.identity import log_ids
 from cluster.output.manifest import (
@@ -59,29 +59,33 @@ class Log:
         self._manifests: dict[int, Manifest] = {}
         self._torn: dict[int, int] = {}
 
-    def refresh(self) -> None:
-        """Reload the manifests (segment lists) of all exit points.
+    def refresh(self, listing: ReadableDisk | None = None) -> None:
+        """Reload the manifests (segment lists) of all exit points, from a `SharedListing` if one is given.
 
         Raises:
             OutputError: A manifest is corrupt, or another log has replaced this one since the last call.
         """
-        for slot in slots_in(self.disk):
-            self.refresh_slot(slot)
-        ids = log_ids(self.disk)  # after the manifests, which may already be those of another log
+        files = self.disk if listing is None else listing
+        for slot in slots_in(files):
+            self._reload(slot, files)
+        ids = log_ids(files)  # after the manifests, which may already be those of another log
         if not set(self.ids) <= set(ids):
             raise OutputError("was deleted or replaced by another log while it was read", file=str(self.disk))
         self.ids = ids
 
     def refresh_slot(self, slot: int) -> None:
         """Reload one exit point's manifest (segment list). Raises OutputError if it is corrupt."""
+        self._reload(slot, self.disk)
+
+    def _reload(self, slot: int, files: ReadableDisk) -> None:
         folder = slot_folder(slot)
         for _ in range(_ATTEMPTS):
-            name = newest(self.disk.names(folder))
+            name = newest(files.names(folder))
             if name is None:
                 return  # the writer has not created a manifest yet
             path = f"{folder}/{name}"
             try:
-                data = self.disk.read(path)
+                data = files.read(path)
             except FileNotFoundError:
                 continue  # replaced by a newer manifest since the listing
             manifest, self._torn[slot] = read_manifest(data, path)

@@ -13,6 +13,9 @@ from typing import Any
 
 import pyarrow.fs as pafs
 
+FileVersion = tuple[int, int | None]
+"""A file's size in bytes, and the time of its last change in nanoseconds."""
+
 
 class RemoteFile:
     """Buffers writes in memory, and uploads the whole file on sync or close."""
@@ -97,6 +100,13 @@ class RemoteDisk:
     def names(self, folder: str) -> list[str]:
         selector = pafs.FileSelector(self._full(folder), allow_not_found=True)
         return sorted(info.base_name for info in self.system.get_file_info(selector))
+
+    def versions(self, folder: str) -> dict[str, FileVersion]:
+        """Return all files in a folder and its subfolders, by path."""
+        inside = self._full(folder)
+        found = self.system.get_file_info(pafs.FileSelector(inside, allow_not_found=True, recursive=True))
+        # fsspec may add a leading slash to the paths.
+        return {folder + one.path.partition(inside)[2]: (one.size, one.mtime_ns) for one in found if one.is_file}
 
     def size(self, path: str) -> int:
         info = self.system.get_file_info(self._full(path))

@@ -19,7 +19,7 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 import pyarrow.fs as pafs
 
 from cluster.output.errors import ObjectStorageError
-from cluster.output.remote_disk import RemoteDisk
+from cluster.output.remote_disk import FileVersion, RemoteDisk
 
 CONNECT_S, SILENCE_S, ATTEMPTS = 2.0, 5.0, 2
 """A request fails if it cannot connect within CONNECT_S, or stalls for SILENCE_S, in each of its ATTEMPTS."""
@@ -107,6 +107,10 @@ class S3Disk(RemoteDisk):
     def names(self, folder: str) -> list[str]:
         with self._request():
             return super().names(folder)
+
+    def versions(self, folder: str) -> dict[str, FileVersion]:
+        with self._request():
+            return super().versions(folder)
 
     def size(self, path: str) -> int:
         with self._request():

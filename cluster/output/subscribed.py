@@ -9,9 +9,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from cluster.config.ngsi import RECORD_ATTRIBUTES, SERVER_CLIENT_ID
 from cluster.language.filter import Filter
 from cluster.language.holds import normal_matches
 from cluster.language.normal import conjunctions_naming
+from cluster.language.text import tree_of_text
 from cluster.output import evaluate
 from cluster.output.reader import Log
 from cluster.output.rows import attributes_of
@@ -21,22 +23,27 @@ from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_PREFIX
 def subscribed_rows(filter: Filter, batch: pa.RecordBatch) -> evaluate.Truth:
     """Return a mask of the rows that a subscription with this filter would receive.
 
-    A condition's result must match an `or` branch that requires the attribute `condition`. The results of shared rules
-    belong to the subscribers of those rules, and match no filter.
+    A condition's result must match an `or` branch that requires the attribute `condition`, and a record of the NGSI
+    server one that requires the record's attribute. The results of shared rules belong to the subscribers of those
+    rules, and match no filter.
     """
 
     def published_by(prefix: str) -> evaluate.Truth:
         return np.asarray(pc.starts_with(batch.column("publisher"), prefix), np.bool_)
 
-    rows = evaluate.true_rows(filter.tree, batch)
-    asking = conjunctions_naming(filter.normal_form, NAME_ATTRIBUTE)
-    if not asking:
-        return rows & ~published_by(PUBLISHER_PREFIX)
-    rows &= ~published_by(PUBLISHER_PREFIX + SHARED_PREFIX)
-    if len(asking) < len(filter.normal_form):
-        places = np.flatnonzero(rows & published_by(PUBLISHER_PREFIX))
-        results = batch.select(evaluate.COLUMNS).take(places).to_pylist()
-        rows[places] = [normal_matches(asking, attributes_of(result)) for result in results]
+    def require(attribute: str, among: evaluate.Truth) -> None:
+        asking, places = conjunctions_naming(filter.normal_form, attribute), np.flatnonzero(rows & among)
+        if not asking:
+            rows[places] = False
+        elif len(asking) < len(filter.normal_form):
+            found = batch.select(evaluate.COLUMNS).take(places).to_pylist()
+            rows[places] = [normal_matches(asking, attributes_of(one)) for one in found]
+
+    rows = evaluate.true_rows(filter.tree, batch) & ~published_by(PUBLISHER_PREFIX + SHARED_PREFIX)
+    require(NAME_ATTRIBUTE, published_by(PUBLISHER_PREFIX))
+    from_ngsi = np.asarray(pc.equal(batch.column("publisher"), SERVER_CLIENT_ID), np.bool_)
+    for name in RECORD_ATTRIBUTES if from_ngsi.any() else ():
+        require(name, from_ngsi & evaluate.true_rows(tree_of_text(f"exists {name}"), batch))
     return rows
 
 

@@ -36,6 +36,8 @@ Even at 64 KiB per row, such a segment takes at most 1 GiB.
 """
 SWEEP_S = 600.0
 """Interval between searches for segment files that a replaced writer or a failed upload has left behind."""
+FULL_SWEEP_S, RECENT_DAYS = 86_400.0, 2
+"""Interval between searches of all days. The others search the newest days, because each day costs a request."""
 SPAN_SHARE = 0.25
 """The part of the retention age that a merged segment may span, because its rows expire only with the newest one."""
 SPLIT_AT = 4
@@ -74,7 +76,7 @@ class Tidying:
         self._log = log
         self._settings = settings
         self._going: deque[tuple[float, str]] = deque()
-        self._swept_s = -math.inf
+        self._swept_s = self._fully_swept_s = -math.inf
         self.merged = 0
         self.expired = 0
         self.left: dict[str, str] = {}
@@ -91,8 +93,11 @@ class Tidying:
         self._log.publish()  # readers must learn that a file is replaced before the file is deleted
         self._unlink(now_s)
         if now_s - self._swept_s >= SWEEP_S:
-            self._sweep(now_s)
+            is_full = now_s - self._fully_swept_s >= FULL_SWEEP_S
+            self._sweep(now_s, days=None if is_full else RECENT_DAYS)
             self._swept_s = now_s
+            if is_full:
+                self._fully_swept_s = now_s
         worked = self._expire(now_s) or self._count() or self._merge(now_s, 2 if everything else MERGE_COUNT)
         self._log.publish()
         return worked
@@ -130,21 +135,21 @@ class Tidying:
     def _delete_later(self, paths: list[str], now_s: float) -> None:
         self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
 
-    def _sweep(self, now_s: float, keep_alive: Callable[[], None] = lambda: None) -> None:
-        """Schedule the deletion of orphaned segment files.
+    def _sweep(self, now_s: float, keep_alive: Callable[[], None] = lambda: None, days: int | None = None) -> None:
+        """Schedule the deletion of orphaned segment files, in the folders of all days or of the newest `days`.
 
         An orphan is a file of this writer or an earlier one that the manifest does not list. Files of later writers
         are kept, because this writer may have been replaced without knowing it.
         """
         known = self._log.manifest.segments.keys() | {path for _, path in self._going}
         mine = f"{self._log.slot:05d}-"
-        for folder in self._log.disk.names(""):
-            if folder.startswith("date="):
-                keep_alive()
-                names = self._log.disk.names(folder)
-                left = [f"{folder}/{name}" for name in names if name.removeprefix("_").startswith(mine)]
-                orphans = [path for path in left if path not in known and term_of(path) <= self._log.term]
-                self._delete_later(orphans, now_s)
+        folders = [name for name in self._log.disk.names("") if name.startswith("date=")]
+        for folder in folders if days is None else folders[-days:]:
+            keep_alive()
+            names = self._log.disk.names(folder)
+            left = [f"{folder}/{name}" for name in names if name.removeprefix("_").startswith(mine)]
+            orphans = [path for path in left if path not in known and term_of(path) <= self._log.term]
+            self._delete_later(orphans, now_s)
 
     def _expire(self, now_s: float) -> bool:
         settings, manifest = self._settings, self._log.manifest

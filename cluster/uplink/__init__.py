@@ -14,6 +14,8 @@
     privacy/      the rules that decide what may leave a site
     store         what the outbox keeps on disk, and the interface of the disk
     outbox        the waiting and the numbered readings, and their limits
+    attempts      finds an item that breaks the connection
+    retained      sends retained values again after a loss of state, and only then
     machine       the uplink itself, which connects all of these
     status        the state of an uplink, for people and programs
     metrics       the same for Prometheus

@@ -15,6 +15,8 @@ LOGIN_US = 20_000_000
 SILENT_HEARTBEATS = 3
 FRAME_BYTES_MAX = 64 << 20
 
+_ITEM_CODES = ("malformed", "too_large", "over_credit")
+"""The codes of the Bye frames that a publication can cause."""
 _HINTS = {
     "login": "the login was refused",
     "taken_over": "another program logged in with the same client id; give every gateway and link its own name",
@@ -63,13 +65,14 @@ class ProtocolClient(End):
     def tick(self, uptime_us: int) -> None:
         if self.closing is None and uptime_us - self._heard_us > self._silence_us:
             self.closing = f"no answer for {self._silence_us / 1e6:g} s"
+            self.is_outage = True
 
     def _write(self, frame: frames.ClientFrame) -> None:
         self.output.append(encode_frame(frame))
 
     def _handle_common(self, frame: frames.ServerFrame, uptime_us: int) -> None:
         if isinstance(frame, frames.Welcome):
-            self.is_open, self.cluster = True, frame.cluster
+            self.is_open, self.cluster, self.state_id = True, frame.cluster, frame.cluster + frame.lineage
             self.publisher = frame.client_id or self.client_id
             self._silence_us = SILENT_HEARTBEATS * 1000 * frame.heartbeat_ms
             self.clock_error_us = (uptime_us - self._heard_us) // 2
@@ -80,5 +83,5 @@ class ProtocolClient(End):
             # Everything unacknowledged is sent again, so the old connection need not drain.
             self.redirect, self.closing = next(filter(None, frame.addresses), ""), ""
         elif isinstance(frame, frames.Bye):
-            self.redirect = frame.address
+            self.redirect, self.is_outage = frame.address, frame.code not in _ITEM_CODES
             self.closing = f"{_HINTS.get(frame.code, frame.code)}: {frame.reason}"

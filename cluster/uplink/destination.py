@@ -68,7 +68,7 @@ class PublishingDestination(ProtocolClient, Destination):
         self._renewing_us: int | None = None
         """When the unanswered renewal was sent."""
         self._compressor: Compressor | None = None
-        self._window = self._window_bytes = self._string_bytes = self._publication_bytes = 0
+        self._window = self._window_bytes = self._string_bytes = self._attributes_max = self._publication_bytes = 0
         self._sent = 0
         """The last sequence number sent on this connection."""
         self._sizes: deque[int] = deque()
@@ -92,7 +92,7 @@ class PublishingDestination(ProtocolClient, Destination):
         batch_bytes = valid_for_ms = time_us = 0
         sequence, frame_bytes = first_sequence, min(FRAME_BYTES, self._publication_bytes)
         for reading in readings[: self.credit]:
-            publication = BLANK if reading is None else encoded(reading, self._string_bytes)
+            publication = BLANK if reading is None else encoded(reading, self._string_bytes, self._attributes_max)
             if len(publication) > self._publication_bytes:
                 self._too_large[sequence] = f"it has {len(publication)} bytes, the limit is {self._publication_bytes}"
                 reading, publication = None, BLANK
@@ -162,14 +162,16 @@ class PublishingDestination(ProtocolClient, Destination):
         self._sent = first + len(batch) - 1
 
     def _hello(self, user: str, password: str) -> frames.Hello:
-        return frames.Hello(frames.VERSION, self.client_id, self.instance, 1, user=user, password=password)
+        return frames.Hello(
+            frames.VERSION, self.client_id, self.instance, 1, user=user, password=password, forwards=True
+        )
 
     def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
         if isinstance(frame, frames.Acknowledged):
             self._acknowledge(frame)
         elif isinstance(frame, frames.Welcome):
             self._window, self._window_bytes = frame.publish_window, frame.publish_window_bytes
-            self._string_bytes = frame.string_bytes
+            self._string_bytes, self._attributes_max = frame.string_bytes, frame.attributes
             self._publication_bytes = frame.frame_bytes - FRAME_OVERHEAD_BYTES
             self._compressor = Compressor() if self._compresses and frame.decompresses else None
             self._announce(frame, uptime_us)

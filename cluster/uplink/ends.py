@@ -15,6 +15,8 @@ from cluster.language.normal import NormalForm
 from cluster.uplink.reading import Reading
 
 EVERYTHING: NormalForm = ((),)
+RETRY_S = (0.1, 10.0)
+"""The first and the largest delay before a new connection."""
 
 
 class Arrival(msgspec.Struct, array_like=True, gc=False):
@@ -27,6 +29,8 @@ class Arrival(msgspec.Struct, array_like=True, gc=False):
     sequence: int
     time_us: int
     """When the source accepted the reading, on the source's clock."""
+    is_replay: bool = False
+    """Whether it is a retained value that is delivered because of a new subscription."""
 
 
 class End(ABC):
@@ -39,6 +43,12 @@ class End(ABC):
         """Whether the login has succeeded on the current connection."""
         self.closing: str | None = None
         """Why the shell must close the connection, or None. With "", nothing has failed, and it reconnects at once."""
+        self.is_outage = False
+        """Whether the connection has failed for a reason that cannot be an item's fault, such as a timeout."""
+        self.retry_delay_s = 0.0
+        """The least delay before the next connection. The shell resets it."""
+        self.has_carried = False
+        """Whether a reading has crossed the connection. The uplink sets it, and the shell resets it."""
         self.redirect = ""
         """The host:port for the next connection, or "" for the configured ones. The shell resets it."""
         self.trouble = "no attempt was made yet"
@@ -51,6 +61,8 @@ class End(ABC):
         """By how much `clock_offset_us` may be wrong."""
         self.cluster = ""
         """The id of the broker's cluster, if it has reported one."""
+        self.state_id = ""
+        """Changes whenever that cluster is rebuilt or restored."""
 
     @abstractmethod
     def connected(self, user: str, password: str, uptime_us: int) -> None:
@@ -67,7 +79,7 @@ class End(ABC):
     def disconnected(self) -> None:
         """Discard the state of the connection that has ended."""
         self.output.clear()
-        self.is_open, self.closing, self.problem = False, None, ""
+        self.is_open, self.is_outage, self.closing, self.problem = False, False, None, ""
 
 
 class Source(End):
@@ -87,6 +99,10 @@ class Source(End):
         """Whether everything is wanted while the destination is unreachable, instead of what it last wanted."""
         self.is_subscribed = False
         """Whether the broker has confirmed that it keeps readings for this client."""
+        self.owes_retained = False
+        """Whether the broker must deliver its retained values, even to a resumed session, and has not confirmed it."""
+        self.hides_retained = False
+        """Whether the broker marks a message as retained only in a replay."""
 
     @property
     def is_current(self) -> bool:
@@ -96,6 +112,10 @@ class Source(End):
     @abstractmethod
     def stored(self) -> None:
         """Acknowledge and clear `arrivals`, which are on disk now."""
+
+    @abstractmethod
+    def request_retained(self) -> None:
+        """Set `owes_retained`, and send the request now or after the next login."""
 
     def want(self, interest: NormalForm | None) -> None:
         """Subscribe to the readings that the destination wants, or to none."""
@@ -108,6 +128,8 @@ class Destination(End):
         super().__init__()
         self.instance = 0
         """The publisher instance for the next login. The uplink sets it, and reconnects if it has changed."""
+        self.has_lost_session = False
+        """Whether a login has shown that the broker has lost its state. The uplink resets it."""
         self.knows_interest = False
         """Whether `interest` is current. Otherwise no reading is numbered or discarded."""
         self.interest: NormalForm | None = EVERYTHING

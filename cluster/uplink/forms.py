@@ -14,21 +14,22 @@ from typing import Any
 
 import msgspec
 
+from cluster.config.ngsi import RECORD_ATTRIBUTES
 from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
 from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from cluster.wire.retention import WITHDRAWALS, WITHDRAWN_BY, retention_of
+from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retention_of, take_removal
 
 TOPIC = "topic"
 STAMPED = ("edge.", "origin.")
 """The prefixes of the attribute names that an uplink may add."""
-LOCAL_STATE = frozenset({"ngsi.subscription", "ngsi.writer"})
-"""The attributes of the publications in which a service keeps its own state. Those stay in their cluster."""
 NOTICE = "notice"
 """The label of a withdrawal that is no MQTT message. It is applied upstream, but is not a reading to send or count."""
+KEYLESS = "keyless"
+"""The label of a withdrawal that cannot be applied upstream, because the valid publication has no key."""
 
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -51,8 +52,8 @@ class Route:
 
     prefix: str = ""
     """Text to put before topics, response topics and keys."""
-    removes_prefix: bool = False
-    """Whether to remove the prefix where it occurs, instead of adding it."""
+    removed_prefix: str = ""
+    """Text to remove first from those that begin with it."""
     select: Callable[[Reading], Reading | None] | None = None
     """Converts each reading before it is stored. None as the result skips the reading."""
     stamp: Callable[[Reading], None] | None = None
@@ -65,14 +66,14 @@ class Route:
     def incoming(self, arrival: Arrival) -> Reading | None:
         """Return the reading to store, or None if it is not to be forwarded."""
         reading = reading_of(arrival)
-        if not reading.attributes.keys().isdisjoint(LOCAL_STATE):
-            return None
+        if not reading.attributes.keys().isdisjoint(RECORD_ATTRIBUTES):
+            return None  # the NGSI server's state stays in its cluster, even if a filter upstream names it
         return reading if self.select is None else self.select(reading)
 
     def outgoing(self, raw: Reading, privacy: PrivacyRules, now_us: int) -> Leaves | Withheld | None:
         """Return the form in which a reading leaves, or None if it has expired. `raw` is changed."""
         if raw.is_notice:
-            return Withheld(NOTICE)
+            return Withheld(NOTICE if raw.key or isinstance(privacy.apply(raw), Withheld) else KEYLESS)
         verdict = privacy.apply(raw)
         if isinstance(verdict, Withheld):
             return verdict
@@ -80,7 +81,7 @@ class Route:
         # The age counts from the time that may be known upstream, or the remaining expiry would reveal the exact one.
         if not self._age(reading, max(now_us - max(reading.time_us, verdict.not_before_us), 0) // 1000):
             return None
-        if self.prefix:
+        if self.prefix or self.removed_prefix:
             self._rename(reading)
         if reading.key:
             reading.key = retained_key(reading.key.lstrip("\0"))  # a broker refuses long keys, and those of conditions
@@ -111,7 +112,7 @@ class Route:
             reading.content = msgspec.structs.replace(content, response_topic=self._renamed(content.response_topic))
 
     def _renamed(self, name: str) -> str:
-        return name.removeprefix(self.prefix) or name if self.removes_prefix else self.prefix + name
+        return self.prefix + name.removeprefix(self.removed_prefix) or name
 
     def before_route(self, interest: NormalForm) -> NormalForm | None:
         """Return a filter that holds before the prefix and the stamp wherever `interest` holds after them."""
@@ -124,9 +125,9 @@ class Route:
             names = (atom.latitude, atom.longitude) if isinstance(atom, GeoAtom) else (atom.attribute,)
             if any(name.startswith(STAMPED) for name in names):
                 continue
-            if not self.prefix or TOPIC not in names:
+            if not (self.prefix or self.removed_prefix) or TOPIC not in names:
                 atoms.append(atom)
-            elif self.removes_prefix:
+            elif self.removed_prefix:
                 continue
             elif isinstance(atom, OneOf) and not atom.negated:
                 values = [one for one in atom.values if type(one) is not str or one.startswith(self.prefix)]
@@ -149,6 +150,9 @@ def reading_of(arrival: Arrival) -> Reading:
     key, valid_for_ms = retention_of(attributes)
     if arrival.publisher == WITHDRAWALS:
         return Reading({}, None, key, 0, str(attributes.get(WITHDRAWN_BY)), arrival.time_us, is_notice=True)
+    if arrival.publisher == REMOVALS:
+        key, publisher, instance, sequence = take_removal(attributes)
+        return Reading(attributes, None, key, 0, publisher, arrival.time_us, instance, sequence, is_notice=True)
     content = take_content(attributes)
     if content is not None and content.retain and type(topic := attributes.get(TOPIC)) is str:
         key = retained_key(topic)
@@ -159,8 +163,23 @@ def reading_of(arrival: Arrival) -> Reading:
     )
 
 
-def encoded(reading: Reading, string_bytes: int) -> bytes:
-    """Encode a reading as a publication for a broker whose strings have at most `string_bytes`."""
+def encoded(reading: Reading, string_bytes: int, attributes_max: int) -> bytes:
+    """Encode a reading as a publication for a broker with these limits.
+
+    If the stamps have made an MQTT message's attributes too many, the last values of its lists give way, and then other
+    values from its payload. The payload still has them all.
+    """
     if reading.content is None:
         return _encode(reading.attributes)
-    return _encode(content_attributes(reading.content, string_bytes) | reading.attributes)
+    attributes = content_attributes(reading.content, string_bytes) | reading.attributes
+    if (excess := len(attributes) - attributes_max) > 0:
+        payload = reading.content.payload
+
+        def worth(name: str) -> tuple[bool, bool]:
+            levels = name.split(".")
+            return not any(map(str.isdigit, levels)), levels[-1].encode() not in payload
+
+        names = [name for name in reversed(reading.attributes) if name != TOPIC and not name.startswith(STAMPED)]
+        for name in sorted(names, key=worth)[:excess]:
+            del attributes[name]
+    return _encode(attributes)

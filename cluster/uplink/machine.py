@@ -19,15 +19,17 @@ from collections import deque
 
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
+from cluster.uplink.attempts import Attempts
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import EVERYTHING, Destination, End, Source
-from cluster.uplink.forms import NOTICE, Route
+from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
 from cluster.uplink.outbox import ROW_BYTES, Outbox
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
+from cluster.uplink.retained import RetainedValues
 from cluster.uplink.settings import OutboxSettings
 from cluster.uplink.status import DROPPED, NOT_RETAINED, REFUSED, SENT, TAKEN, UNWANTED, WITHHELD, UplinkStatus
-from cluster.uplink.store import DiskError, Entry, Numbered, Store, Waiting, decode_entry
+from cluster.uplink.store import UNREADABLE, DiskError, Entry, Numbered, Store, Waiting, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 BATCH, BATCH_BYTES = 1024, 1 << 20
@@ -36,7 +38,7 @@ NUMBERED_BYTES = 8 << 20
 DISK_RETRY_US = 2_000_000
 TIDY_US = 60_000_000
 RECENT = 100
-EXPIRED = DROPPED + "expired"
+EXPIRED, DAMAGED = DROPPED + "expired", "damaged"
 
 
 class Uplink:
@@ -67,6 +69,12 @@ class Uplink:
         self.source, self.destination = source, destination
         self.recent: deque[Reading] = deque(maxlen=RECENT)
         """The last readings sent, as they left."""
+        self.damage = ""
+        """The description of a damaged outbox that this one replaces, until it is recorded. The shell sets it."""
+        self.sessions_lost = 0
+        """How often this process has found the source's session, or its own outbox, lost."""
+        self.retained = RetainedValues(store, route, source, destination)
+        self._attempts = Attempts(destination, settings.window, instance / 2**63)
         self._outbox = outbox = Outbox(store, boot_id, now)
         self._settings, self._route, self._privacy, self._instance = settings, route, privacy, instance
         self._limit_bytes, self._age_us = settings.limit_bytes, settings.age_s * 1e6
@@ -79,11 +87,15 @@ class Uplink:
         """The last sequence number sent on the current connection."""
         self._blanks: dict[int, str] = {}
         """The outcomes of numbered readings that may no longer leave, by sequence number."""
+        self._breaking: dict[int, str] = {}
+        """The reasons why numbered readings count as refused without an answer, by sequence number."""
         self._withdrawing: set[str] = set()
         self._was_connected = False
         self._swept = 0
         """The place up to which a full outbox has no unwanted readings."""
         self._oldest_us: int | None = None
+        self._progress_us = now.uptime_us
+        """The uptime at which a reading last left the outbox, or at which none was due."""
         self._disk_error = self._blocked = ""
         self._take_at_us = self._write_at_us = self._tidy_at_us = 0
         """The uptimes before which a turn does not store readings, use the disk at all, or tidy it."""
@@ -99,12 +111,26 @@ class Uplink:
     def disconnected(self, end: End) -> None:
         """Handle the end of a connection to the source or the destination."""
         has_failed = end.is_open and end.closing != ""  # a move to another connection point is no outage
+        if end is self.destination:
+            self._blame()
         end.disconnected()
         if end is self.destination:
             if has_failed:
                 self._interest.lose()
             self._sent, self._was_connected = 0, False
             self._withdrawing.clear()
+
+    def _blame(self) -> None:
+        """Set the item in flight aside if it has broken the connection too often."""
+        destination = self.destination
+        answered = destination.acknowledged - self._outbox.state.acknowledged if destination.is_open else 0
+        self._attempts.accepted(max(answered - len(destination.refused), 0))
+        if self._attempts.ended(self._in_flight, self._now.uptime_us):
+            reason = f"the connection broke each time that it was sent ({destination.closing or destination.trouble})"
+            if self._sent > destination.acknowledged:
+                self._breaking[self._sent] = reason
+            else:
+                destination.withdrawn |= dict.fromkeys(self._withdrawing - destination.withdrawn.keys(), reason)
 
     def turn(self, now: Now) -> bool:
         """Act on everything that the ends have received. Return whether another turn could do more at once."""
@@ -121,6 +147,8 @@ class Uplink:
                 self._disk_error, self._take_at_us = str(error), now.uptime_us + DISK_RETRY_US
                 self._write_at_us = 0 if takes else self._take_at_us
                 prepared, has_more = [], takes
+        if not (self._outbox.state.waiting or self._outbox.numbered or self.source.arrivals):
+            self._progress_us = now.uptime_us
         self._send(prepared)
         self._update_subscription()
         if self.source.is_current:
@@ -167,6 +195,7 @@ class Uplink:
         outbox, source, destination = self._outbox, self.source, self.destination
         with outbox.transaction():
             self._interest.save(outbox.state)
+            self.retained.follow(outbox.numbered)
             self._settle()
             if destination.is_open and not self._was_connected:
                 outbox.state.backlog_upto = outbox.state.last_place
@@ -178,15 +207,20 @@ class Uplink:
                 self._tidy_at_us = self._now.uptime_us + TIDY_US
                 outbox.store.tidy(outbox.running_us)
         self._was_connected = destination.is_open
+        self.retained.committed()
         if has_taken:
+            source.has_carried |= bool(source.arrivals)
             source.stored()
         if takes:
             self._disk_error = ""
+        self.sessions_lost += source.sessions_lost + bool(self.damage)
         source.lost = source.sessions_lost = 0
+        self.damage = ""
         self._withdrawing -= destination.withdrawn.keys()
         for answers in (destination.refused, destination.not_retained, destination.withdrawn):
             answers.clear()
         self._blanks = {one: outcome for one, outcome in self._blanks.items() if one > destination.acknowledged}
+        self._breaking = {one: reason for one, reason in self._breaking.items() if one > destination.acknowledged}
         if destination.instance != outbox.state.instance:
             destination.instance, destination.acknowledged, destination.closing = outbox.state.instance, 0, ""
         return has_more
@@ -196,11 +230,15 @@ class Uplink:
         settled = outbox.settle(destination.acknowledged)
         failed = [one for one in settled if one.sequence in destination.refused] if destination.refused else []
         outbox.count(SENT, len(settled) - len(failed))
+        if settled:
+            self._progress_us, destination.has_carried = self._now.uptime_us, True
+        if self._was_connected:  # otherwise `_blame` has counted them, for the connection that has ended
+            self._attempts.accepted(len(settled) - len(failed) + sum(not one for one in destination.withdrawn.values()))
         for one in failed:
             if one.sequence in self._blanks:
                 self._count_discarded(self._blanks[one.sequence])
                 continue
-            reason = destination.refused[one.sequence]
+            reason = self._breaking.get(one.sequence) or destination.refused[one.sequence]
             outbox.count_loss(REFUSED, f"a reading was refused, and is kept for a retry: {reason}")
             evicted = outbox.store.add_refused(one.entry, reason)
             outbox.count(REFUSED, -evicted)
@@ -213,6 +251,8 @@ class Uplink:
         outbox.count_loss(DROPPED + "source", "the queue of the durable session overflowed", source.lost)
         if source.sessions_lost:
             outbox.state.last_loss = (outbox.running_us, "the durable session had ended; its readings are missing")
+        if self.damage:
+            outbox.state.last_loss = (outbox.running_us, self.damage)
         if not outbox.numbered and outbox.state.instance != self._instance:
             outbox.use_instance(self._instance)
 
@@ -226,8 +266,8 @@ class Uplink:
             self._blocked = "the disk is nearly full, so publishers wait"
         if self._blocked:
             return False
-        selected = filter(None, map(self._route.incoming, source.arrivals))
         locate, running_us = outbox.dating.locate, outbox.running_us
+        selected = self.retained.readings(running_us)
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
         outbox.take(entries)
@@ -283,7 +323,7 @@ class Uplink:
         has_unsent = max(self._sent, state.acknowledged) < state.last_sequence
         if not (state.waiting and is_current and self._may_send) or has_unsent:
             return False
-        space = min(destination.credit, self._settings.window - len(outbox.numbered))
+        space = min(self._credit, self._settings.window - len(outbox.numbered))
         if space <= 0 or (outbox.numbered and sum(len(one.entry) for one in outbox.numbered) >= NUMBERED_BYTES):
             return False
         has_more = False
@@ -312,7 +352,11 @@ class Uplink:
         return is_held or len(withdrawals) >= self._settings.window
 
     def _is_early(self, form: Leaves) -> bool:
-        return form.not_before_us > self._now_us or self._interest.awaits(form.reading.attributes)
+        """Return whether a reading must wait by plan, which is no stall unless an earlier one is unanswered."""
+        is_early = form.not_before_us > self._now_us or self._interest.awaits(form.reading.attributes)
+        if is_early and self._sent <= self._outbox.state.acknowledged:
+            self._progress_us = self._now.uptime_us
+        return is_early
 
     def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> None:
         """Number up to `limit` of these readings and discard the unwanted ones."""
@@ -335,6 +379,8 @@ class Uplink:
                 not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal
             ):
                 self._replace(row.key, reading, state.last_sequence + len(numbered))
+        if done and not outbox.numbered and not numbered:
+            self._progress_us = self._now.uptime_us
         outbox.delete(rows[:done])  # first, so that the numbered readings reuse their space
         outbox.number(numbered)
 
@@ -351,6 +397,11 @@ class Uplink:
     def _count_discarded(self, outcome: str) -> None:
         if outcome == EXPIRED:
             self._outbox.count_loss(outcome, "readings expired before they could be sent")
+        elif outcome == WITHHELD + DAMAGED:
+            self._outbox.count_loss(DROPPED + DAMAGED, "readings in the outbox were damaged on disk")
+        elif outcome == WITHHELD + KEYLESS:
+            reason = "only the withdrawal of a publication with a key can be forwarded"
+            self._outbox.count_loss(NOT_RETAINED, f"a withdrawn reading stays retained until it expires: {reason}")
         elif outcome != WITHHELD + NOTICE:
             self._outbox.count(outcome)
 
@@ -371,6 +422,8 @@ class Uplink:
         """Return the form in which a stored reading would leave now, or None if it has expired."""
         assert self._privacy is not None, "nothing leaves without privacy rules"
         reading = self._dated(decode_entry(entry))
+        if reading.time_us == UNREADABLE:
+            return Withheld(DAMAGED)
         if is_replaced and reading.key:
             reading.key, reading.valid_for_ms = "", 0
         return self._route.outgoing(reading, self._privacy, self._now_us)
@@ -385,30 +438,49 @@ class Uplink:
 
     # The ends -----------------------------------------------------------------------------------------------------
 
+    @property
+    def _in_flight(self) -> int:
+        destination = self.destination
+        return max(self._sent - destination.acknowledged, 0) + len(self._withdrawing) - len(destination.withdrawn)
+
+    @property
+    def _credit(self) -> int:
+        """How many more readings may be sent now."""
+        credit = self.destination.credit
+        return credit and min(credit, self._attempts.space(self._in_flight, self._now.uptime_us))
+
     def _send(self, prepared: list[Reading]) -> None:
         """Send the numbered readings that this connection has not sent, and the withdrawals that are due."""
         outbox, destination = self._outbox, self.destination
         if not destination.is_open or destination.closing is not None:
             return
         self._sent = max(self._sent, destination.acknowledged)
-        while self._may_send and destination.credit and self._sent < outbox.state.last_sequence:
-            readings, prepared = [*prepared] or self._again(), []
+        while self._may_send and (credit := self._credit) and self._sent < outbox.state.last_sequence:
+            readings, prepared = prepared[:credit] or self._again(credit), []
             count = destination.send(self._sent + 1, readings) if readings else 0
             self._sent += count
+            if count:
+                self._attempts.sent(self._now.uptime_us)
             self.recent.extend(filter(None, readings[max(count - RECENT, 0) : count]))
             if not count or count < len(readings):
                 break
         for key, after in outbox.state.withdrawals.items():
             # An earlier reading that was sent again would be retained again.
             if after <= outbox.state.acknowledged and key not in self._withdrawing:
+                if not self._attempts.space(self._in_flight, self._now.uptime_us):
+                    break
+                self._attempts.sent(self._now.uptime_us)
                 self._withdrawing.add(key)
                 destination.withdraw(key)
 
-    def _again(self) -> list[Reading | None]:
+    def _again(self, credit: int) -> list[Reading | None]:
         """Return the next numbered readings to send, under the current privacy rules."""
         readings: list[Reading | None] = []
         first = self._sent - self._outbox.state.acknowledged
-        for one in self._outbox.numbered[first : first + min(self.destination.credit, BATCH // 8)]:
+        for one in self._outbox.numbered[first : first + min(credit, BATCH // 8)]:
+            if one.sequence in self._breaking:
+                readings.append(None)
+                continue
             form = self._form(one.entry, is_replaced=one.is_replaced)
             if not isinstance(form, Leaves):
                 self._blanks[one.sequence] = _outcome(form)
@@ -436,7 +508,7 @@ class Uplink:
         outbox, source, destination = self._outbox, self.source, self.destination
         state, running_us = outbox.state, outbox.running_us
         counts, loss = state.counts, state.last_loss
-        oldest_s = 0.0 if self._oldest_us is None or not state.waiting else (running_us - self._oldest_us) / 1e6
+        oldest_s = 0.0 if self._oldest_us is None or not state.waiting else max(running_us - self._oldest_us, 0) / 1e6
         is_filling = not destination.is_open and oldest_s >= 1
         ahead_us = outbox.dating.own_error_us if self._route.corrects_clock else None
         problems = [
@@ -471,6 +543,7 @@ class Uplink:
             last_loss="" if loss is None else loss[1],
             last_loss_s=None if loss is None else (running_us - loss[0]) / 1e6,
             clock_ahead_s=None if ahead_us is None else ahead_us / 1e6,
+            stalled_s=(self._now.uptime_us - self._progress_us) / 1e6,
         )
 
 

@@ -9,7 +9,7 @@ from cluster.metrics.series import Series
 from cluster.uplink.status import UplinkStatus
 
 _Reader = Callable[[UplinkStatus], float | Mapping[str, int]]
-_NO_DROPS = dict.fromkeys(("full_unwanted", "full", "age", "expired", "source", "refused"), 0)
+_NO_DROPS = dict.fromkeys(("full_unwanted", "full", "age", "expired", "source", "damaged", "refused"), 0)
 """Prometheus detects the first loss as an increase only if the counter was exported as 0 before."""
 
 

@@ -31,7 +31,7 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
     time_error_s: int = 0
     """By how much `time_us` may be wrong, if the clock could not be corrected."""
     is_notice: bool = False
-    """Whether this only reports that an SDK client has withdrawn the key, and is no reading of its own."""
+    """Whether this only reports that a retained reading was withdrawn, and is no reading of its own."""
     computed_by: tuple[Definition, ...] = ()
     """For a condition's result, that condition and those that it consumes, as they were defined at the time."""
 

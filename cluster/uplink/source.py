@@ -7,7 +7,7 @@ A notification that is delivered again is recognised by that position.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from cluster.errors import FilterError
@@ -16,17 +16,24 @@ from cluster.language.normal import NormalForm
 from cluster.language.tree import all_of
 from cluster.uplink.client import ProtocolClient
 from cluster.uplink.ends import Arrival, Source
-from cluster.wire import columns, frames
+from cluster.wire import columns, frames, retention
 from cluster.wire.columns import UINT32, UINT64
-from cluster.wire.retention import WITHDRAWALS_FILTER
 
 WANTED, SCOPE, WITHDRAWALS, FIRST_FIXED = range(4)
 """The numbers of the subscriptions: what the destination wants, the whole scope, withdrawn keys, and fixed filters."""
+AGAIN = 1 << 19
+"""Is added to a subscription's number for its twin, which is opened only to get the retained values again.
+
+Reopening the subscription itself would discard what the session has queued for it.
+"""
+REMOVALS = AGAIN - 1
+"""The number of the subscription to the notices that retained readings were removed (`wire/retention.py`)."""
 WINDOW = 1024
 """The most readings that wait in memory to be stored."""
 SESSION_S = 30 * 86_400
 KEEP_ALIVE_US = 500_000
 
+_NOTIFIERS = (retention.WITHDRAWALS, retention.REMOVALS)
 _EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
 
 
@@ -70,9 +77,13 @@ class SubscribingSource(ProtocolClient, Source):
         if self._scope is None:
             self._desired[WANTED] = None
         else:
-            self._desired[WITHDRAWALS] = _Subscription(WITHDRAWALS_FILTER, wakes=False)
+            self._desired[WITHDRAWALS] = _Subscription(retention.WITHDRAWALS_FILTER, wakes=False)
             if keeps_all:
                 self._desired[SCOPE] = _Subscription(self._scope.text, wakes=False)
+        always = [self._scope] if self._scope is not None and keeps_all else map(parse, also)
+        if retained := tuple(atoms for one in always for atoms in one.normal_form):
+            text = _within(parse(retention.REMOVALS_FILTER), retained)
+            self._desired[REMOVALS] = None if text is None else _Subscription(text, wakes=False)
         self._pending: dict[int, int] = {}
         """The subscription numbers of the unanswered requests."""
         self._refusals: dict[int, str] = {}
@@ -93,6 +104,18 @@ class SubscribingSource(ProtocolClient, Source):
             self._desired[WANTED] = subscription
             if self.is_open:
                 self._request(WANTED, subscription)
+
+    def request_retained(self) -> None:
+        self.owes_retained = True
+        if self.is_open:
+            self._open_twins(self._desired)
+
+    def _open_twins(self, held: Collection[int]) -> None:
+        for number, subscription in self._desired.items():
+            if subscription is not None and number in held and number not in (WANTED, WITHDRAWALS, REMOVALS):
+                self._request(AGAIN + number, None)
+                self._request(AGAIN + number, subscription._replace(wakes=False))
+        self.owes_retained &= bool(self._pending)
 
     def stored(self) -> None:
         self.arrivals.clear()
@@ -147,9 +170,11 @@ class SubscribingSource(ProtocolClient, Source):
             number = self._pending.pop(frame.request)
             self._refusals.pop(number, None)
             if isinstance(frame, frames.Refused) and number != WITHDRAWALS:  # a restricted role may exclude these
-                self._refusals[number] = f"a subscription was refused: {frame.reason}"
+                which = "the subscription to withdrawals" if number == REMOVALS else "a subscription"
+                self._refusals[number] = f"{which} was refused: {frame.reason}"
             self.problem = "; ".join(self._refusals.values())
             self.is_subscribed = self.is_subscribed or not self._pending
+            self.owes_retained &= bool(self._pending)
         elif isinstance(frame, frames.Dropped) and frame.reason != "closed":
             self.lost += frame.notifications
         elif isinstance(frame, frames.Bye) and (limit := _EXPIRY_LIMIT.fullmatch(frame.reason)):
@@ -159,16 +184,30 @@ class SubscribingSource(ProtocolClient, Source):
         if not welcome.resumed or welcome.session != self.mark[0]:
             self.sessions_lost += self.mark != (0, 0)
             self.mark = (welcome.session, 0)
-        for number in columns.unpack(UINT32, welcome.held):
-            if number != WANTED and number not in self._desired:
+        if welcome.resumed and welcome.positions is not None:
+            # A restored outbox is behind the session and has missed values. A restored broker is behind the mark, and
+            # gives its positions to other readings.
+            settled, sent = welcome.positions
+            self.owes_retained |= min(settled, sent) > self.mark[1]
+            self.mark = (welcome.session, min(max(self.mark[1], settled), sent))
+        held = columns.unpack(UINT32, welcome.held)
+        for number in held:
+            if number >= AGAIN:  # it may still be delivering retained values
+                twin = self._desired.get(number - AGAIN)
+                self._request(number, twin and twin._replace(wakes=False))
+            elif number != WANTED and number not in self._desired:
                 self._request(number, None)
-        for number, subscription in sorted(self._desired.items(), reverse=True):
-            self._request(number, subscription)
+        # REMOVALS comes last, so that the readings have priority under a role's limit on subscriptions.
+        for number in sorted(self._desired, key=lambda number: (number == REMOVALS, -number)):
+            self._request(number, self._desired[number])
+        if self.owes_retained:
+            self._open_twins(held)
         self.is_subscribed = self.is_subscribed or not self._pending
 
     def _take(self, frame: frames.Notify) -> None:
         numbers, at = columns.unpack(UINT32, frame.numbers), 0
         session, taken = self.mark
+        unasked = {WITHDRAWALS, REMOVALS, *[WANTED] * self.keeps_all}
         for publication, run, sequence, matches, position, flags in zip(
             columns.cut(frame.payload, columns.unpack(UINT32, frame.lengths)),
             columns.unpack(UINT32, frame.run),
@@ -178,8 +217,9 @@ class SubscribingSource(ProtocolClient, Source):
             frame.redelivered,
             strict=True,
         ):
-            # WANTED then only wakes sensors. What it alone matches is a card or a result that upstream has asked for.
-            is_unasked = self.keeps_all and matches == 1 and numbers[at] == WANTED
+            # With `keeps_all`, WANTED only wakes sensors. What it alone matches is a card or a result that upstream has
+            # asked for. A reading that only imitates a notice is outside the scope too.
+            is_unasked = unasked.issuperset(numbers[at : at + matches]) and frame.runs[run][0] not in _NOTIFIERS
             at += matches
             self._received = position
             # A first delivery is new whatever its position, because the broker may have been restored from a backup.
@@ -187,7 +227,8 @@ class SubscribingSource(ProtocolClient, Source):
                 taken = position
                 if not is_unasked:
                     publisher, instance, time_us = frame.runs[run]
-                    self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us))
+                    is_replay = bool(flags & frames.GIVEN)
+                    self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us, is_replay))
         self.mark = (session, taken)
 
 

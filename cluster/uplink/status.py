@@ -9,8 +9,6 @@ from cluster.quantities import duration_text, size_text
 TAKEN, SENT, UNWANTED, REFUSED, NOT_RETAINED = "taken", "sent", "unwanted", "refused", "not_retained"
 WITHHELD, DROPPED = "withheld:", "dropped:"
 """The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
-RECENT_S = 86_400
-"""How long a loss makes the uplink count as unhealthy."""
 
 
 class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,11 +50,10 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How long ago that happened."""
     clock_ahead_s: float | None
     """How far this machine's clock is ahead of the destination's, or None if it is not known or does not matter."""
-
-    def is_healthy(self, max_cut_s: float) -> bool:
-        """Return False after a longer outage, while there is a problem, and for a day after a loss."""
-        has_lost = self.last_loss_s is not None and self.last_loss_s < RECENT_S
-        return self.cut_s <= max_cut_s and not self.problems and not has_lost
+    stalled_s: float = 0.0
+    """How long readings have waited without any of them leaving, also during an outage. Planned waits do not count."""
+    damaged: list[str] = []
+    """The damaged files that were moved aside within the last day, and are still in the data directory."""
 
 
 def status_lines(status: UplinkStatus) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
@@ -10,6 +10,11 @@ import msgspec
 
 from cluster.errors import KittiwakeError
 from cluster.uplink.reading import Reading
+
+UNREADABLE = -(1 << 63)
+"""The `time_us` of the placeholder for a damaged reading."""
+TAKEN_PREFIX = "\x01taken "
+"""Precedes a key in a record of `set_retained` that holds a fingerprint (`retained.py`) instead of a sent key."""
 
 
 class DiskError(KittiwakeError):
@@ -29,7 +34,15 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
     """The running time at which it entered the outbox."""
 
 
-decode_entry = msgspec.msgpack.Decoder(Entry).decode
+_decode_entry = msgspec.msgpack.Decoder(Entry).decode
+
+
+def decode_entry(entry: bytes) -> Entry:
+    """Decode a stored reading. SQLite does not check the bytes of a value, so a damaged one yields a placeholder."""
+    try:
+        return _decode_entry(entry)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return Entry(Reading({}, time_us=UNREADABLE), 0, 0, (1 << 63) - 1)
 
 
 class Waiting(NamedTuple):
@@ -107,6 +120,12 @@ class Store(Protocol):
 
     def set_retained(self, key: str, sent_key: str, until_us: int) -> None:
         """Record under which key a reading is retained upstream, and until which running time."""
+
+    def retained(self, key: str) -> str | None:
+        """Return the key as it was sent, or None if there is no record of it."""
+
+    def delete_fingerprints(self, kept: Collection[str]) -> None:
+        """Delete the records with TAKEN_PREFIX, except those of these keys and of the keys of waiting readings."""
 
     def pop_retained(self, key: str) -> str | None:
         """Delete the record of a key, and return the key as it was sent."""

@@ -159,6 +159,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Set if the client can follow Bye `partner`, or has followed it."""
     past: bool = False
     """Whether the client can decode the NotifyPast frame, which subscriptions with `since` or `warm` require."""
+    forwards: bool = False
+    """Whether the client is an uplink or link. With `carry` in its role, a frame may hold any MQTT message."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -556,6 +558,10 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether the Settle frame supports `rejected`."""
     interest: bool = False
     """Whether the broker reports interest to sources (Advertise), and supports AwaitSources and `Subscribe.wakes`."""
+    positions: tuple[int, int] | None = None
+    """Durable sessions only: the position up to which nothing is queued, and the highest that may have been sent."""
+    lineage: str = ""
+    """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -6,6 +6,11 @@ valid content, so every reader removes it, including released SDKs.
 
 The withdrawal of a key becomes a publication from WITHDRAWALS. As with a condition's results, only the subscriptions
 that name the attribute `condition` receive it.
+
+Neither that notice nor an empty MQTT message has the attributes that a role or a filter tests. So a removed publication
+is also reported by a *removal notice*, which has exactly its attributes and SHARED_ATTRIBUTE. A role therefore admits
+the notice only if it admits the publication. The notice is addressed like the result of a shared rule: only a filter
+that requires that hidden attribute receives it, so no ordinary subscriber, rule or sink does.
 """
 
 from __future__ import annotations
@@ -16,12 +21,15 @@ from typing import Any, Final
 import msgspec
 
 from cluster.wire.content import CONTENT
-from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX
+from cluster.wire.results import NAME_ATTRIBUTE, PER_SEPARATOR, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
 
 WITHDRAWN: Final = "$withdrawn"
 WITHDRAWALS: Final = PUBLISHER_PREFIX + WITHDRAWN
 WITHDRAWALS_FILTER: Final = f'{NAME_ATTRIBUTE} == "{WITHDRAWN}"'
 WITHDRAWN_BY: Final = "client"
+REMOVED: Final = "$removed"
+REMOVALS: Final = PUBLISHER_PREFIX + SHARED_PREFIX + REMOVED
+REMOVALS_FILTER: Final = f'`{SHARED_ATTRIBUTE}` starts_with "{REMOVED}"'
 _MARK: Final = "\r"
 
 _decode = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
@@ -58,3 +66,17 @@ def withdrawal_notice(key: str, client_id: str) -> bytes:
     """Return the publication that reports that a client has withdrawn a key."""
     mark = f"{PER_SEPARATOR}{_MARK}0 {key.encode().hex()}"
     return _encode({CONTENT: mark, NAME_ATTRIBUTE: WITHDRAWN, WITHDRAWN_BY: client_id})
+
+
+def removal_notice(key: str, origin: tuple[str, int, int], publication: bytes) -> bytes:
+    """Return the notice that a well-formed retained publication was removed. `key` is "" if it had none.
+
+    The notice has no more attributes than the publication if that has a content or a mark, as an uplink requires.
+    """
+    attributes = {name: value for name, value in _decode(publication).items() if not name.startswith(CONTENT)}
+    return _encode({**attributes, SHARED_ATTRIBUTE: REMOVED + msgspec.json.encode((key, *origin)).decode()})
+
+
+def take_removal(attributes: dict[str, Any]) -> tuple[str, str, int, int]:
+    """Leave only the removed publication's attributes in a notice. Return its key, publisher, instance and sequence."""
+    return msgspec.json.decode(attributes.pop(SHARED_ATTRIBUTE).removeprefix(REMOVED), type=tuple[str, str, int, int])

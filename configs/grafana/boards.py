@@ -71,7 +71,7 @@ class Row:
 
 @dataclass(frozen=True)
 class Mark:
-    """An annotation on every panel's time axis. Grafana takes its title from the label `alertname`."""
+    """An annotation on every panel's time axis. Its title is the label `alertname`."""
 
     name: str
     expr: str
@@ -176,7 +176,9 @@ def _panel(panel: Panel) -> Builder:
     steps = [models.Threshold(None, panel.base), *(models.Threshold(value, color) for value, color in panel.thresholds)]
     made.thresholds(builders.ThresholdsConfig().mode(models.ThresholdsMode.ABSOLUTE).steps(steps))
     for place, query in enumerate(panel.queries):
-        target = prometheus.Dataquery().ref_id(chr(ord("A") + place)).datasource(SOURCE).expr(query.expr).range()
+        target = prometheus.Dataquery().ref_id(chr(ord("A") + place)).datasource(SOURCE).expr(query.expr)
+        # The last value of a range would still show a cluster that has vanished.
+        target = target.instant() if panel.kind == "number" else target.range()
         if query.legend:
             target.legend_format(query.legend)
         if panel.kind == "heatmap":
@@ -216,11 +218,14 @@ def _lines(panel: Panel) -> timeseries.Panel:
 
 
 def _number(panel: Panel) -> stat.Panel:
-    del panel
+    # Without this mapping, "no data" would have the colour of the lowest threshold, which is often green.
+    empty = models.ValueMappingResult(text=panel.empty, color="text")
+    options = models.DashboardSpecialValueMapOptions(models.SpecialValueMatch.NULL, empty)
     return (
         stat.Panel()
+        .mappings([models.SpecialValueMap(options)])
         .reduce_options(common_builders.ReduceDataOptions().calcs(["lastNotNull"]))
-        .graph_mode(common.BigValueGraphMode.AREA)
+        .graph_mode(common.BigValueGraphMode.NONE)
         .color_mode(common.BigValueColorMode.VALUE)
         .text_mode(common.BigValueTextMode.AUTO)
         .color_scheme(builders.FieldColor().mode(models.FieldColorModeId.THRESHOLDS))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 from pathlib import Path
 
@@ -27,9 +28,13 @@ BOARDS: tuple[Board, ...] = (
 def files() -> dict[str, str]:
     """Return the generated JSON by file name."""
     encoder = JSONEncoder(indent=2, sort_keys=True, ensure_ascii=False)
-    return {
-        f"{board.uid.removeprefix('kittiwake-')}.json": encoder.encode(to_grafana(board)) + "\n" for board in BOARDS
-    }
+    found = {}
+    for board in BOARDS:
+        document = json.loads(encoder.encode(to_grafana(board)))
+        for mark in document["annotations"].get("list", []):
+            mark["titleFormat"] = "{{alertname}}"  # an option of the Prometheus data source, which the SDK lacks
+        found[f"{board.uid.removeprefix('kittiwake-')}.json"] = encoder.encode(document) + "\n"
+    return found
 
 
 def stale() -> list[str]:

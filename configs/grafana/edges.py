@@ -19,8 +19,8 @@ UPLINKS = Row(
     (
         Panel(
             "Disconnected",
-            "1 for each uplink that cannot reach its destination. After 15 minutes, this raises the alert "
-            "KittiwakeUplinkDown.",
+            "1 for each uplink that cannot reach its destination. If readings wait for a minute, this raises the "
+            "alert KittiwakeNotDelivering.",
             (Query(f"1 - {_each('uplink_connected')}", UPLINK),),
             kind="stacked_steps",
             decimals=0,
@@ -80,7 +80,7 @@ OUTBOXES = Row(
         ),
         Panel(
             "Lost readings",
-            "Readings dropped in the last 5 minutes, by reason. The alert KittiwakeOutboxDrops names the edge.",
+            "Readings dropped in the last 5 minutes, by reason. The alert KittiwakeDataLost names the edge.",
             (Query(grown("outbox_dropped_total", by="reason", of=EDGES, window="5m"), "{{reason}}"),),
             kind="stacked",
             empty=NOBODY,

@@ -69,7 +69,7 @@ SINKS = Row(
     (
         Panel(
             "Sinks that cannot deliver",
-            "1 for each sink that cannot deliver. After 5 minutes, this raises the alert KittiwakeSinkDown.",
+            "1 for each sink that cannot deliver. After a minute, this raises the alert KittiwakeNotDelivering.",
             (Query(f"1 - {greatest('sink_up', by='sink')}", "{{sink}}"),),
             kind="stacked_steps",
             decimals=0,

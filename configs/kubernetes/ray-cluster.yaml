@@ -29,9 +29,17 @@ spec:
           runAsNonRoot: true
           fsGroup: 1000               # lets the image's user read the Secrets
           seccompProfile: {type: RuntimeDefault}
+        # To Kittiwake each worker is a machine, so no two may fail together. Replacing a worker's processes can need
+        # the head, so the head must not fail together with a worker either.
+        affinity: &own-node
+          podAntiAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+              - topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {ray.io/cluster: kittiwake}
         containers:
           - name: ray-head
-            image: &image registry.example/kittiwake:0.8.0
+            image: &image registry.example/kittiwake:0.9.0
             securityContext: *container-security
             env:
               - name: RAY_health_check_failure_threshold   # a head that is cut off must not declare all workers dead
@@ -65,6 +73,9 @@ spec:
                     name: kittiwake-store
                     items:
                       - {key: password, path: store.secret}
+                - secret:
+                    name: postgres-ca # the database operator's own Secret, because a copy would miss its renewals
+                    items:
                       - {key: ca.crt, path: store-ca.pem}
   workerGroupSpecs:
     - groupName: brokers
@@ -77,12 +88,7 @@ spec:
         spec:
           securityContext: *pod-security
           terminationGracePeriodSeconds: 330   # longer than the drain's --timeout
-          affinity:
-            podAntiAffinity:          # to Kittiwake each worker is a machine, so no two may fail together
-              requiredDuringSchedulingIgnoredDuringExecution:
-                - topologyKey: kubernetes.io/hostname
-                  labelSelector:
-                    matchLabels: {ray.io/cluster: kittiwake, ray.io/node-type: worker}
+          affinity: *own-node
           containers:
             - name: ray-worker
               image: *image

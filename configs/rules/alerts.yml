@@ -2,6 +2,39 @@
 # Each rule's comment explains its threshold, and its description gives the remedy.
 # Severity `page` means that subscribers are affected, or soon will be. Severity `ticket` can wait for working hours.
 groups:
+  # These rules show the verdict of `kittiwake status`. The broker applies the thresholds. The later groups
+  # watch single causes, also of gateways that are too old to report a verdict.
+  - name: kittiwake-health
+    rules:
+      # The broker reports a stall only after a minute.
+      - alert: KittiwakeNotDelivering
+        expr: kittiwake_health_faults{cause="stalled"} > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.kind }} {{ $labels.name }} makes no progress"
+          description: >-
+            Its data wait, and are lost once its queue or outbox is full. `kittiwake status`, or for a link `kittiwake
+            link status`, shows the error and the next step. Usually the destination or the network is down.
+      # The broker reports a loss for 15 minutes, or for a day if it was in an uplink or link.
+      - alert: KittiwakeDataLost
+        expr: kittiwake_health_faults{cause="lost"} > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "data were dropped or set aside: {{ $labels.kind }} {{ $labels.name }}"
+          description: >-
+            `kittiwake status`, or for a link `kittiwake link status`, describes the loss and the next step. Dead
+            letters and refused readings can be sent again once the cause is fixed.
+      # The delay outlasts a start or a recovery, and leaves time to edit privacy rules.
+      - alert: KittiwakeNeedsAttention
+        expr: kittiwake_health_faults{cause="problem"} > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a problem needs an operator: {{ $labels.kind }} {{ $labels.name }}"
+          description: >-
+            Examples are a paused sink, a full disk and invalid privacy rules. `kittiwake status`, or for a link
+            `kittiwake link status`, shows the problem and the next step.
+
   - name: kittiwake-objectives
     rules:
       # The error budget of 1 % is being used ten times too fast, so a month's budget would last three days. The long

@@ -110,6 +110,12 @@ def test_the_policy_keeps_enough_ready_workers_for_the_disruption_budget(config)
     assert MANIFESTS["PodDisruptionBudget"]["spec"]["minAvailable"] < min(fewest, WORKERS["minReplicas"])
 
 
+def test_no_two_pods_share_a_node():
+    for pod in (HEAD_POD, WORKER_POD):
+        (term,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        assert term["labelSelector"] == {"matchLabels": {"ray.io/cluster": "kittiwake"}}
+
+
 def test_the_pods_have_the_settings_of_ray_env():
     def environment(pod):
         image = dict(re.findall(r"(RAY_\w+)=(\S+)", CONTAINERFILE.read_text()))

@@ -110,6 +110,21 @@ async def test_a_stream_continues_while_its_connection_point_is_replaced(tmp_pat
 
 
 @conversation
+async def test_partial_accepts_an_incomplete_past(tmp_path):
+    async with api_of(tmp_path):  # this run stores nothing
+        pass
+    async with api_of(tmp_path, output=OUTPUT) as api:
+        await api.post("publish", {"n": 0})
+        assert "partial" in (await api.get("latest", 422, since="1h", per="n"))["error"]
+        assert len((await api.get("latest", since="1h", per="n", partial="true"))["readings"]) == 1
+        for last_id in ("", str(time.time())):
+            async with api.events(last_id=last_id, since="1h", partial="true") as stream:
+                events = dict([await stream.next(), await stream.next()])
+                assert (events["message"]["attributes"], events["gap"]["code"]) == ({"n": 0}, "incomplete")
+        assert "needs since" in (await api.get("events", 400, partial="true"))["error"]
+
+
+@conversation
 async def test_a_stream_with_since_in_its_filter_resumes(tmp_path):
     async with api_of(tmp_path, output=OUTPUT) as api:
         await api.post("publish", {"n": 0})

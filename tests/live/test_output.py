@@ -51,7 +51,6 @@ async def write_stored(broker: Broker, made: Traffic, acknowledged: list[int], e
             await asyncio.sleep(0.002)
 
 
-@pytest.mark.slow
 def test_exit_points_die_while_they_write(tmp_path: Path) -> None:
     config = Config(
         name="output",

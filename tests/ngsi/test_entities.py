@@ -2,7 +2,12 @@
 
 import asyncio
 
+from actors.web.console.publications import SeenPublication
 from cluster.client import connect
+from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.language import parse
+from cluster.output.rows import Row, table_of
+from cluster.output.subscribed import subscribed_rows
 from tests.ngsi.serving import eventually, ngsi_api, scenario
 
 ROOM = {"id": "R1", "type": "Room", "t": {"value": 21.5, "metadata": {"unit": {"value": "CEL"}}}}
@@ -70,7 +75,7 @@ async def test_a_batch_applies_its_updates_in_order_and_reports_the_rest(api, ho
 
 
 @scenario
-async def test_geographical_queries_sort_by_distance_and_refuse_areas(api, hook, broker):
+async def test_geographical_queries_sort_by_distance_and_refuse_only_nearby_shapes(api, hook, broker):
     for id, latitude in (("far", 40.5), ("near", 40.41), ("away", 45)):
         place = {"type": "geo:json", "value": {"type": "Point", "coordinates": [-3.7, latitude]}}
         await api.ok("POST /v2/entities", {"id": id, "location": place})
@@ -78,9 +83,17 @@ async def test_geographical_queries_sort_by_distance_and_refuse_areas(api, hook,
     assert await ids(api, around) == ["near", "far"]
     assert await ids(api, "georel=coveredBy&geometry=polygon&coords=40,-4;40,-3;40.45,-3;40.45,-4;40,-4") == ["near"]
     assert await ids(api, "georel=disjoint&geometry=box&coords=41,-3;40,-4") == ["away"]
-    await api.ok(
-        "POST /v2/entities", {"id": "road", "type": "Road", "l": {"type": "geo:line", "value": ["1,1", "2,2"]}}
-    )
+    ring = [[179, 40], [179, 41], [178, 41], [179, 40]]
+    area = {"type": "geo:json", "value": {"type": "MultiPolygon", "coordinates": [[ring]]}}
+    for id, place in (("line", {"type": "geo:line", "value": ["1,-4", "2,-3"]}), ("area", area)):
+        await api.ok("POST /v2/entities", {"id": id, "type": "Remote", "l": place})
+    assert await ids(api, around) == ["near", "far"]
+    assert await ids(api, "georel=intersects&geometry=box&coords=41,-3;40,-4") == ["far", "near"]
+    assert await ids(api, "georel=disjoint&geometry=box&coords=41,-3;40,-4") == ["away", "line", "area"]
+    for unclear in ("maxDistance:200000&coords=40.5,-179.9", "minDistance:1&coords=0,0"):
+        assert (await api(f"GET /v2/entities?geometry=point&georel=near;{unclear}")).status == 422
+    crossing = {"type": "geo:line", "value": ["39,-5", "42,-2"]}  # both ends are far away
+    await api.ok("POST /v2/entities", {"id": "road", "type": "Road", "l": crossing})
     assert (await api(f"GET /v2/entities?{around}")).body["error"] == "NotSupportedQuery"
     assert await ids(api, f"{around}&type=Thing") == ["near", "far"]
 
@@ -136,6 +149,28 @@ async def test_entities_are_publications_for_other_subscribers(api, hook, broker
         await api.ok("POST /v2/entities", {**ROOM, "wind": wind, "l": {"type": "geo:point", "value": "40, -3"}})
         attributes = (await anext(stream)).attributes
         assert (attributes["id"], attributes["t"], attributes["ngsi.alteration"]) == ("R1", 21.5, "entityCreate")
+
+
+@scenario
+async def test_the_servers_records_reach_only_filters_that_name_them(api, hook, broker):
+    texts = {"true": 0, "missing a": 0, "exists ngsi.subscription or exists id": 1}
+    async with connect(broker.url) as client:
+        streams = [await client.subscribe(text, initial="valid") for text in texts]
+        await api.subscribe(hook.url)
+        await api.upsert("last", note="ngsi.writer")
+        for stream, records in zip(streams, texts.values(), strict=True):
+            assert [(await anext(stream)).attributes.get("id") for _ in range(records + 1)][records] == "last"
+        for text, count in (("true", 1), ("ngsi.writer is string", 1)):
+            assert len(await (await client.subscribe(text, initial="valid")).caught_up()) == count
+
+
+def test_the_output_and_the_console_hide_the_servers_records_too():
+    records = [{"ngsi.writer": True}, {"ngsi.subscription": "1:x"}, {"id": "a"}]
+    rows = [Row(n, 1, SERVER_CLIENT_ID, 1, n, None, 0, 0, one, [], []) for n, one in enumerate(records)]
+    (batch,) = table_of(0, rows).to_batches()
+    for text, expected in (("true", [False, False, True]), ("exists ngsi.writer or missing a", [True, False, True])):
+        assert subscribed_rows(parse(text), batch).tolist() == expected
+        assert [SeenPublication(one, SERVER_CLIENT_ID).reaches(parse(text).attributes) for one in records] == expected
 
 
 @scenario

@@ -20,7 +20,7 @@ def replaced_here_alone(replace: Replace) -> None:
     replace(Replacing, "_replace", Replacing._complete)
 
 
-@mutant("nobody is asked for the versions that there are", seeds=5, scenario="keys")
+@mutant("nobody is asked for the versions that there are", seeds=40, scenario="keys")
 def versions_not_asked(replace: Replace) -> None:
     def find(self: Replacing, claim: Claim) -> None:
         self._decide(claim)

@@ -103,7 +103,7 @@ KNOWN = {
     "valid-not-restored": 23,
     "valid-not-written": 5,
     "version-ignored": 99,
-    "versions-not-asked": 4,
+    "versions-not-asked": 12,
     "void-accepted": 1,
     "watermarks-not-kept": 24,
     "withdrawn-stays-on-disk": 32,

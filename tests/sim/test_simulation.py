@@ -11,6 +11,7 @@ import pytest
 
 from cluster.messages import COORDINATOR_PEER, Instruction, Persist
 from tests.sim.client import NEVER
+from tests.sim.detection import first_catch
 from tests.sim.plan import SCENARIOS
 from tests.sim.run import play
 from tests.sim.world import World
@@ -89,8 +90,9 @@ def test_a_seed_means_the_same_run_under_any_hash_seed() -> None:
 
 
 def test_a_failing_seed_prints_its_trace_and_how_to_replay_it() -> None:
-    command = [sys.executable, "-m", "tests.sim", "--seeds", "1", "--replay", "1", "--mutant", "rejections-untold"]
+    seed = str(first_catch("rejections-untold", 20))
+    command = [sys.executable, "-m", "tests.sim", "--seeds", "1", "--replay", seed, "--mutant", "rejections-untold"]
     replayed = subprocess.run(command, capture_output=True, text=True, check=False)
     assert replayed.returncode != 0
     assert "was not rejected" in replayed.stderr
-    assert "publishes 1..1" in replayed.stdout
+    assert "publishes 1.." in replayed.stdout

@@ -13,7 +13,6 @@ from tests.spark.query import finish, forget_last_batch, start
 from tests.spark.rows import append, compact, expire, readings
 
 
-@pytest.mark.slow
 def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path) -> None:
     outcome = kills.run(spark, tmp_path, kills=3, seed=21)
     assert outcome.at == ["writing", "in_sink", "planned"]

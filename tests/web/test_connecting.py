@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
+from actors import connecting
 from actors.listener.certificate_files import read_certificate
-from actors.web import connecting
 from cluster.config import TlsFiles, config_from
 from cluster.errors import KittiwakeError
 from tests.unit.client.certificates import Authority

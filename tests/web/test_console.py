@@ -14,6 +14,7 @@ from actors.web.console.overview import cluster_screen, sample_of, size_screen
 from actors.web.console.watch import SharedAnswers
 from autoscaler.controller import Entry
 from autoscaler.decision import Decision, LayerDecision
+from cluster.health import broker_faults
 from cluster.language import parse
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
@@ -253,9 +254,10 @@ async def test_the_cluster_screen_names_what_is_wrong_and_forgets_old_losses():
     assert findings(80) == []
     assert "does not answer" in findings(80, None)[0]
     members["matcher"]["state"] = "lost"
+    status["health"] = msgspec.to_builtins(broker_faults(status, {}))
     status["measures"]["layers"]["access_point"]["useful_share_max"] = 0.9
     assert findings(80, {"holding": 1}) == [
-        "No answer from 1 matcher.",
+        "No answer from matcher 0. Next: `kittiwake status -v` shows the processes.",
         "The busiest access point works 90% of the time.",
         "Publishers are held up by 1 client with a full queue.",
     ]

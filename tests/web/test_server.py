@@ -12,9 +12,10 @@ import aiohttp
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
+from actors import connecting
 from actors.commands.certificates import new_certificates
 from actors.storage.users_file import write_users
-from actors.web import connecting, feed, files, vendor
+from actors.web import feed, files, vendor
 from actors.web.guard import visitor_address
 from actors.web.listening import check_page
 from actors.web.portal import viewers

@@ -14,6 +14,7 @@ READINGS_MAX: Final = 10_000
 """Maximum number of readings in one request, or in the response of `/v1/latest` unless `limit` is given."""
 
 Filter = Annotated[str, Meta(min_length=1, description="A filter, such as `no2 > 40`.", examples=["no2 > 40"])]
+Partial = Annotated[bool, Meta(description="With `since`: accept a past that is not stored completely.")]
 Since = Annotated[
     str,
     Meta(min_length=1, max_length=64, description="A duration such as `24h`, or a time in ISO 8601.", examples=["1h"]),
@@ -54,6 +55,7 @@ class ChirpStackParameters(AckParameters):
 class LatestParameters(Parameters):
     filter: Filter = "true"
     since: Since | None = None
+    partial: Partial = False
     per: Annotated[str, Meta(min_length=1, description="The attribute that names a device.")] | None = None
     limit: Annotated[int, Meta(ge=1, le=100_000, description="Refuse a result with more readings.")] = READINGS_MAX
 
@@ -61,6 +63,7 @@ class LatestParameters(Parameters):
 class EventsParameters(Parameters):
     filter: Annotated[Filter, Meta(description="A filter, optionally followed by `then` and a rule.")] = "true"
     since: Since | None = None
+    partial: Partial = False
     initial: Annotated[Literal["none", "valid"], Meta(description="`valid` begins with the retained readings.")] = (
         "none"
     )

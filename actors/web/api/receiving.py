@@ -95,6 +95,8 @@ class Receiving:
             raise HttpError(400, "filter", "/v1/latest takes a filter without a rule; use /v1/events for rules")
         if given.since is not None and given.per is None:
             raise HttpError(400, "parameter", "since needs per, the attribute that names a device")
+        if given.partial and given.since is None:
+            raise HttpError(400, "parameter", "partial needs since")
         newest: dict[object, Notification] = {}
 
         def add(found: list[Notification]) -> None:
@@ -114,7 +116,9 @@ class Receiving:
                     retained = await client.subscribe(given.filter, policy="disconnect", initial="valid", wakes=False)
                     add(await retained.caught_up())
                 else:
-                    past = await client.subscribe(given.filter, since=given.since, before="now", wakes=False)
+                    past = await client.subscribe(
+                        given.filter, since=given.since, before="now", partial=given.partial, wakes=False
+                    )
                     while batch := await past.take():
                         add(batch)
         except TimeoutError:
@@ -132,6 +136,10 @@ class Receiving:
             if past is not None and given.since is not None:
                 raise HttpError(400, "parameter", "give since in the filter or as a parameter, not both")
             past = past or past_of(given.since)
+            if given.partial:
+                if past is None:
+                    raise HttpError(400, "parameter", "partial needs since")
+                past = past._replace(is_partial=True)
             stream, gap = await _subscribe(client, text, past, given, resumed)
             await response.prepare(request)
             # An id before the first event lets a caller resume who has received nothing yet.
@@ -152,16 +160,24 @@ class Receiving:
         self, stream: Subscription, request: web.Request, response: web.StreamResponse, caller: Caller
     ) -> None:
         """Write the notifications as events until the subscription ends."""
-        loop = asyncio.get_running_loop()
+        loop, gaps = asyncio.get_running_loop(), 0
+
+        async def report_gaps() -> None:
+            nonlocal gaps
+            if gaps < (gaps := stream.dropped.get("incomplete", 0)):
+                await _write(response, _event("gap", Problem("a part of the past is not stored", "incomplete")))
+
         while True:
             due_s, is_idle = loop.time() + HEARTBEAT_S, stream._is_live
             while loop.time() < due_s:
                 if request.transport is None:
                     raise ConnectionResetError("the caller has disconnected")
+                await report_gaps()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(min(due_s, loop.time() + POLL_S)):
                         batch = await stream.take(256)
                     if not batch:
+                        await report_gaps()
                         return
                     is_idle = False
                     await _write(response, b"".join(map(_notification_event, batch)))

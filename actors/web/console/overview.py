@@ -11,6 +11,7 @@ from actors.commands.options import plural
 from actors.commands.top_view import OVERLOADED
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
 from cluster.admin import Document
+from cluster.health import faults_in
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
 from cluster.quantities import duration_text
 
@@ -92,9 +93,10 @@ def cluster_screen(status: Document, clients: Document | None, samples: Sequence
     rates = _rates(status, now_s, samples)
     earlier = next((one for one in samples if one.slices and one.at_s >= now_s - RECENT_S), now)
     total, recent = _by_reason(now.losses), _by_reason(now.losses - earlier.losses)
-    findings = [*_slice_findings(status), *_restart_findings(earlier, now), *_client_findings(clients, recent)]
+    faults = [{"level": "bad", "text": f"{_sentence(one.text)} Next: {one.advice}."} for one in faults_in(status)]
+    warnings = [*_slice_findings(status), *_restart_findings(earlier, now), *_client_findings(clients, recent)]
     return {
-        "findings": sorted(findings, key=lambda finding: finding["level"] != "bad"),
+        "findings": [*faults, *warnings],
         "publications_per_s": now.publications_per_s,
         "notifications_per_s": now.notifications_per_s,
         "delay_ms": measures["notification_delay_ms"],
@@ -133,6 +135,10 @@ def size_screen(samples: Sequence[LoadSample], explained: Document | None, opera
     }
 
 
+def _sentence(text: str) -> str:
+    return f"{text[:1].upper()}{text[1:].rstrip('.')}."
+
+
 def _by_reason(losses: Counter[tuple[str, int, int]]) -> Counter[str]:
     sums: Counter[str] = Counter()
     for (name, _, _), count in losses.items():
@@ -145,18 +151,13 @@ def _slice_findings(status: Document) -> Iterator[Document]:
     if recovery is not None:
         replaced = ", ".join(recovery["replaced"]).replace("_", " ") or "the coordinator"
         phase = f"phase {recovery['phase']}, {duration_text(recovery['for_ms'] / 1000)} so far"
-        yield {"level": "bad", "text": f"Deliveries wait while {replaced} is replaced ({phase})."}
+        yield {"level": "warn", "text": f"Deliveries wait while {replaced} is replaced ({phase})."}
         for name, trouble in recovery["troubles"].items():
-            yield {"level": "bad", "text": f"{name.replace('_', ' ').capitalize()}: {trouble}"}
-    elif status["state"] != "serving":
-        yield {"level": "warn", "text": f"The cluster is {status['state']}."}
+            yield {"level": "warn", "text": f"{name.replace('_', ' ').capitalize()}: {trouble}"}
     for layer in DATA_LAYERS:
         words = layer.replace("_", " ")
-        lost = sum(member["layer"] == layer and member["state"] == "lost" for member in status["members"])
         use = status["measures"]["layers"][layer]["useful_share_max"] or 0
-        if lost:
-            yield {"level": "bad", "text": f"No answer from {plural(lost, words)}."}
-        elif use > OVERLOADED:
+        if use > OVERLOADED:
             yield {"level": "warn", "text": f"The busiest {words} works {use:.0%} of the time.", "see": "size"}
 
 
@@ -173,7 +174,7 @@ def _restart_findings(earlier: LoadSample, now: LoadSample) -> Iterator[Document
 
 def _client_findings(clients: Document | None, losses: Counter[str]) -> Iterator[Document]:
     if clients is None:
-        yield {"level": "bad", "text": "A connection point does not answer when it is asked for its clients."}
+        yield {"level": "warn", "text": "A connection point does not answer when it is asked for its clients."}
     elif holding := clients["holding"]:
         text = f"Publishers are held up by {plural(holding, 'client')} with a full queue."
         yield {"level": "warn", "text": text, "see": "clients"}

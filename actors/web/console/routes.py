@@ -169,7 +169,7 @@ class _Console:
             "listens_as": None if login or gate.is_open else config.web.user,
             "grafana": config.web.grafana,
             "output": "none" if config.output.path is None else "all" if config.output.all else "matched",
-            "output_delay_s": config.output.segment_age_s,
+            "output_delay_s": config.output.commit_age_s,
             "option": "" if is_alone else f" --config {shlex.quote(str(config.directory.absolute()))}",
         }
 

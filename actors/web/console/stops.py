@@ -14,6 +14,7 @@ from typing import Final, Literal, NamedTuple
 
 from actors.web.console.publications import Recipients, SeenPublication
 from cluster.admin import Document
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.encoding import decode_normal
 from cluster.language.normal import GeoAtom
 
@@ -52,6 +53,8 @@ def way_of(
     if traced is not None:
         return traced
     if why["matches"] and not publication.reaches(_names(why)):
+        if publication.publisher == SERVER_CLIENT_ID:
+            return Way("matched", "ended", "It is a record of the NGSI server. Only filters that name it get those.")
         return Way("matched", "ended", "It is the result of a condition. Only filters that name `condition` get those.")
     if recipients is None:
         return _by_verdict(publication, why)

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeVar
 
+from actors.links.health import with_link_faults
 from actors.web.console.overview import LoadSample, cluster_screen, sample_of, size_screen
 from cluster.admin import Admin, Document
 from cluster.errors import KittiwakeError
@@ -65,7 +66,8 @@ class ClusterWatch:
         return await self._answers.get("status", self._admin().status, FRESH_S)
 
     async def cluster(self) -> Document:
-        status, clients = await self.status(), None
+        own, clients = await self.status(), None
+        status = await self._answers.get("links", lambda: asyncio.to_thread(with_link_faults, own), FRESH_S)
         with contextlib.suppress(KittiwakeError):  # this screen must still work when a connection point hangs
             clients = await self._clients("", "waiting")
         return cluster_screen(status, clients, self._samples, time.time())

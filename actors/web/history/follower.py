@@ -89,6 +89,10 @@ class History:
         self._reader = ThreadPoolExecutor(1, "history")
         self._warning = ""
         self._added_s = time.monotonic()
+        self._max_age_s = config.output.commit_age_s / 2
+        """How often object storage is asked for new rows. A local output is read at every poll."""
+        self.extra_lag_s = config.output.commit_age_s + self._max_age_s if config.output.is_remote else 0.0
+        """How much later a reading may be indexed because the output is on object storage."""
 
     # Queries -----------------------------------------------------------------------------------------------------
 
@@ -184,19 +188,19 @@ class History:
             await asyncio.sleep(POLL_S * (1 if time.monotonic() - self._added_s < IDLE_AFTER_S else IDLE_POLLS))
 
     async def update(self) -> None:
-        """Like `catch_up`, but log a failure once instead of raising it."""
+        """Like `catch_up`, but use a recent listing of object storage, and log a failure once instead of raising it."""
         try:
-            await self.catch_up()
+            await self.catch_up(self._max_age_s)
         except (KittiwakeError, OSError, sqlite3.Error) as error:
             self._warn(f"is not up to date: {error}")
 
-    async def catch_up(self) -> None:
+    async def catch_up(self, max_age_s: float = 0.0) -> None:
         """Index all readings committed to the output log. Raises OutputError, OSError or sqlite3.Error."""
         while (permission := await self._permission()) is not None:
             path = self._path(permission)
             try:
                 async with _writing.setdefault(path, asyncio.Lock()):
-                    output = await asyncio.to_thread(open_output, self.config)
+                    output = await asyncio.to_thread(open_output, self.config, max_age_s)
                     if output is None or not await self._step(output, path, permission):
                         break
             except sqlite3.DatabaseError as error:

@@ -82,6 +82,7 @@ class Connections:
         self.traces = Traces(clock, table.connections)
         self._mqtt_login_ms = mqtt_limits(config).login_ms
         self.frame_bytes = self._limits.frame_bytes
+        self.forwarded_frame_bytes = mqtt_limits(config).forwarded_frame_bytes
         self.sockets: dict[int, SocketEndpoint] = {}
         """Endpoints of open sockets, by connection number, including those proxied to another connection point."""
 

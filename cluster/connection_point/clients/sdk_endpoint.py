@@ -45,7 +45,7 @@ class SdkEndpoint(SocketEndpoint):
     def received(self, data: bytes) -> None:
         connection, reader = self.connection, self._reader
         if connection.session is not None:
-            reader.limit = self._connections.frame_bytes
+            reader.limit = connection.frame_bytes
         try:
             bodies = reader.feed(data)
         except FrameTooLargeError as error:
@@ -58,7 +58,8 @@ class SdkEndpoint(SocketEndpoint):
             return
         if not reader.pending:
             connection.partial_ms = None
-        elif bodies or connection.partial_ms is None:
+        elif bodies or connection.partial_ms is None or connection.frame_bytes > self._connections.frame_bytes:
+            # An uplink's large frame may take long on a slow line, so only a pause counts, as for an MQTT packet.
             connection.partial_ms = self._clock.now_ms
         connection.allowance -= len(bodies) // FRAMES_PER_US
         self._submit(bodies)

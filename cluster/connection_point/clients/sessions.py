@@ -108,7 +108,7 @@ class Sessions:
                 self._ping_ms,
                 window,
                 window_bytes,
-                self._limits.frame_bytes,
+                self._limits.frame_bytes if connection is None else connection.frame_bytes,
                 self._limits.attributes,
                 self._limits.string_bytes,
                 self._limits.subscriptions,
@@ -131,6 +131,8 @@ class Sessions:
                 now_us=self._clock.time_us,
                 decompresses=True,
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
+                positions=None if session.durable is None else (session.durable.upto, session.durable.sent),
+                lineage=self._membership.lineage,
             ),
         )
         for held in _held_frames(listed, self._limits.frame_bytes):

@@ -22,7 +22,12 @@ from cluster.connection_point.delivery.shared_groups import GroupDeliveries
 from cluster.connection_point.journal import Journal, RemovePublisher, Took
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.conditions.audience import addressed, has_results, takes_results_only
+from cluster.connection_point.rules.conditions.audience import (
+    addressed,
+    has_results,
+    needs_addressing,
+    takes_results_only,
+)
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
@@ -73,7 +78,7 @@ class NotificationIntake:
         """
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))
-        any_results = has_results(names)
+        is_addressed = needs_addressing(names)
         if len(run_of) >= LONG_RUN * len(names):
             duplicates = self._watermarks.take_runs(names, run_of, sequence_of)
         else:
@@ -96,13 +101,13 @@ class NotificationIntake:
                     self._tokens.hold_until_admitted(
                         session, session.queue.last, tokens_of(exit_point, message, waiting)
                     )
-            chunk = self._filter(session, chunk, any_results)
+            chunk = self._filter(session, chunk, is_addressed)
             if session.folds and len(chunk):
                 chunk, results = self._folds.take(session, chunk)
                 if results is not None:
                     self._enqueue(session, results, exit_point, message, runs)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
-                if any_results and session.durable is None and has_results(chunk.runs):
+                if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
                 self._enqueue(session, chunk, exit_point, message, runs)
         self._tokens.received(exit_point, message)
@@ -145,7 +150,7 @@ class NotificationIntake:
             chunk = chunk.select(np.array([at for at, index in enumerate(chosen) if index not in duplicates], np.int64))
         return chunk, repeated
 
-    def _filter(self, session: Session, chunk: Chunk, any_results: bool) -> Chunk:
+    def _filter(self, session: Session, chunk: Chunk, is_addressed: bool) -> Chunk:
         """Return the notifications that the session may receive and still wants."""
         subscriptions = session.subscriptions
         if subscriptions.replays and chunk.run:
@@ -161,7 +166,7 @@ class NotificationIntake:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
         if session.context_filters is not None and len(chunk):
             chunk = session.context_filters.admitted(chunk)  # this can add matches, so it runs before `addressed`
-        if (any_results or (session.folds and takes_results_only(session))) and len(chunk):
+        if (is_addressed or (session.folds and takes_results_only(session))) and len(chunk):
             chunk = addressed(session, chunk)
         if subscriptions.initials and len(chunk):
             chunk = admitted(chunk, subscriptions.initials)

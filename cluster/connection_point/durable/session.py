@@ -704,6 +704,11 @@ class DurableSession(SessionQueue):
         """The queue position up to which all notifications are acknowledged or removed."""
         return self._queue.upto(self._places.free)
 
+    @property
+    def sent(self) -> int:
+        """The highest queue position that may have been sent."""
+        return self._delivery_progress.sent
+
     def gather(self) -> tuple[list[Write], _Receipt]:
         """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
         queue = self._queue

@@ -23,7 +23,6 @@ from cluster.wire import columns
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
 from cluster.wire.results import CLIENT_EVENTS, PUBLISHER_PREFIX
-from cluster.wire.retention import WITHDRAWALS, withdrawal_notice
 from cluster.wire.sequences import Key
 
 
@@ -79,13 +78,13 @@ class DetachedPublishers:
         """Publish a batch of client events, and call `done` when it is acknowledged."""
         self._publish(PUBLISHER_PREFIX + CLIENT_EVENTS, instance, _frame(first, events, 0, []), done)
 
-    def report_withdrawal(self, key: str, client_id: str, done: Callable[[], None]) -> None:
-        """Publish for uplinks that a key was withdrawn, and call `done` when that is acknowledged."""
+    def report(self, publisher: str, notice: bytes, done: Callable[[], None] | None) -> None:
+        """Publish a notice for uplinks (`wire/retention.py`), and call `done` when it is acknowledged."""
         # Like a will, each notice has a publisher instance of its own, so that it needs no order with the others.
         self._notice_us = max(self._notice_us + 1, self._clock.time_us)
         instance = self._notice_us << 11 | self._membership.slot
-        self._publish(WITHDRAWALS, instance, _frame(1, [withdrawal_notice(key, client_id)], 0, []), done)
-        self._finished.add((WITHDRAWALS, instance))
+        self._publish(publisher, instance, _frame(1, [notice], 0, []), done)
+        self._finished.add((publisher, instance))
 
     def _publish(
         self,

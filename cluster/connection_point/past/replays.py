@@ -53,6 +53,8 @@ CUT_MS, FIRST_CUT_MS = 1000, 50
 """The minimum intervals between cuts, each of which ends a segment: in general, and for a new subscription."""
 CHECKPOINT_MS = 10_000
 """How often a live subscription advances its cursor, which bounds what it must read again after an interruption."""
+REMOTE_CHECKPOINT_MS = 60_000
+"""On object storage, where each segment costs requests, checkpoints wait for `output.segment_age_s`, up to this."""
 ANSWER_MS = 30_000
 """How long a new subscription waits for the matched output before it is refused."""
 RETRY_MS = 1000
@@ -89,6 +91,8 @@ class Replays:
         folds: Folds,
     ) -> None:
         self._has_output = config.output.path is not None
+        remote_ms = min(1000 * config.output.commit_age_s, REMOTE_CHECKPOINT_MS) if config.output.is_remote else 0
+        self._checkpoint_ms = max(CHECKPOINT_MS, remote_ms)
         self._flow = config.flow
         self._clock = clock
         self._membership = membership
@@ -295,7 +299,9 @@ class Replays:
         due = [
             one
             for one in able
-            if not one.is_live or now_ms - one.cut_ms >= CHECKPOINT_MS or self._clock.time_us >= one.cursor.before_us
+            if not one.is_live
+            or now_ms - one.cut_ms >= self._checkpoint_ms
+            or self._clock.time_us >= one.cursor.before_us
         ]
         interval_ms = CUT_MS if all(one.is_accepted for one in due) else FIRST_CUT_MS
         if not due or now_ms - self._cuts.sent_ms < interval_ms:

@@ -9,6 +9,7 @@ The window is the minimum of
                           conditions cannot send malformed ones, and are exempt
     standing              rises by 1 for each accepted publication and falls by 100 for each rejected one
     the user's budget     the rate limits of its role (`users/budgets.py`); zero while the budget is overdrawn
+    the start             zero until the cluster's receivers are ready (`coordinator/start_gate.py`)
 
 So a client that publishes too fast, or sends malformed publications, is throttled but not disconnected. Only a client
 that exceeds every window granted to it is disconnected, with `over_credit`. An MQTT will needs no credit: reserving a
@@ -66,6 +67,8 @@ class PublisherCredit:
         self._clock = clock
         self._table = table
         self._counters = counters
+        self.is_held = False
+        """Whether all publishers wait, because the cluster is starting."""
         self.publishers = 0
         """The number of connected sessions that have published."""
         self.pool_bytes = 0
@@ -113,7 +116,7 @@ class PublisherCredit:
         flow, own = self._flow, session.publications
         share = flow.publish_pool_bytes // max(self.publishers, 1)
         window_bytes = min(flow.publish_window_bytes, max(share, flow.publish_floor_bytes))
-        window = min(flow.publish_window, own.standing, own.earned_window)
+        window = 0 if self.is_held else min(flow.publish_window, own.standing, own.earned_window)
         if own.standing < self.best and not self._is_calm:
             window = min(window, STANDING_LEAST)
         budget = own.budget

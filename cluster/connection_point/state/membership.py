@@ -20,3 +20,5 @@ class Membership:
     """Whether the cluster is recovering from a failure. Client requests are not forwarded meanwhile."""
     cluster: str = ""
     """The cluster's id, which arrives with the permission to serve clients."""
+    lineage: str = ""
+    """`Welcome.lineage`, which arrives with the id."""

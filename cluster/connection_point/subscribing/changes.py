@@ -34,6 +34,7 @@ from cluster.messages import (
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK, first_number
 from cluster.view import View
 from cluster.view.routing import access_point_of
+from cluster.wire.retention import REMOVED
 
 CHANGES_IN_FLIGHT = 1024
 CHANGE_BYTES_IN_FLIGHT = 128 << 10
@@ -57,6 +58,7 @@ REPLAYED_BYTES_IN_FLIGHT = 1 << 20
 They apply to the changes that are not yet confirmed. A new matcher that received seconds of work at once would miss its
 heartbeats, and be declared dead.
 """
+_REMOVED = REMOVED.encode()
 
 
 class ChangeReplay:
@@ -106,6 +108,7 @@ class Changes:
 
     Args:
         on_change: Called with the numbers of the session and the subscription, for each change.
+        on_uplink: Called for a subscription that asks for removal notices (`wire/retention.py`).
     """
 
     def __init__(
@@ -116,12 +119,14 @@ class Changes:
         incarnation: int,
         forwarder: Forwarder,
         on_change: Callable[[int, int], None],
+        on_uplink: Callable[[], None],
     ) -> None:
         self._membership = membership
         self._table = table
         self._out = out
         self._forwarder = forwarder
         self._on_change = on_change
+        self._on_uplink = on_uplink
         self._next = first_number(incarnation)
         self.in_flight: dict[int, PendingChange] = {}
         """The changes that the matchers have not confirmed, by change number."""
@@ -163,6 +168,8 @@ class Changes:
         """
         self._table.resubscribed.add(session)
         self._on_change(session, subscription & SUBSCRIPTION_MASK)
+        if normal_form is not None and _REMOVED in normal_form:
+            self._on_uplink()
         owner = self._table.sessions.get(session)
         member = None if owner is None or normal_form is None else group_member(owner, subscription & SUBSCRIPTION_MASK)
         change = SubscriptionChange(self.number(), subscription, normal_form, member)

@@ -147,6 +147,14 @@ class Replacing:
         """Whether this process has ever sent its retained publications to a peer."""
         self.withdrawals = 0
         """The number of incomplete attempts to withdraw a key's retained publication."""
+        self.is_watched = False
+        """Whether an uplink has asked for removal notices, here or at a peer that has answered FindKeys.
+
+        It is never reset, because a needless notice does no harm. A cluster without uplinks publishes none.
+        """
+
+    def watch(self) -> None:
+        self.is_watched = True
 
     def __len__(self) -> int:
         return len(self._claims)
@@ -371,8 +379,9 @@ class Replacing:
                 if not payloads:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
                 contested = self._contest(keys, places) if places else []
-                self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested))
-            case FoundKeys(query, version, holders, contested):
+                self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested, self.is_watched))
+            case FoundKeys(query, version, holders, contested, is_watched):
+                self.is_watched |= is_watched
                 self._hear(version)
                 claim = self._answered(query, sender)
                 if claim is not None:

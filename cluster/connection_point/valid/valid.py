@@ -323,7 +323,13 @@ class ValidPublications:
             valid.saved = False
             self._write(RemoveValid(*key))
 
-    def withdraw(self, publisher: str, instances: list[int] | None, sequence: int) -> list[int]:
+    def withdraw(
+        self,
+        publisher: str,
+        instances: list[int] | None,
+        sequence: int,
+        on_removed: Callable[[Key, Kept], None] | None = None,
+    ) -> list[int]:
         """Remove a publisher's publications with this sequence and add tombstones; return the affected instances.
 
         Args:
@@ -334,6 +340,8 @@ class ValidPublications:
             instances = [instance for instance in known if (publisher, instance, sequence) in self._valid]
         for instance in instances:
             key = (publisher, instance, sequence)
+            if on_removed is not None and key in self._valid:
+                on_removed(key, self._valid[key])
             self.remove(key)
             self._withdrawn[key] = None
             self._withdrawn.move_to_end(key)

@@ -54,6 +54,7 @@ from cluster.messages import (
 from cluster.messages.ids import first_number
 from cluster.messages.valid import ValidSearches
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
+from cluster.wire.retention import REMOVALS, WITHDRAWALS, removal_notice, withdrawal_notice
 
 RETRY_MS = 1_000
 """The pause before a departing connection point offers its retained publications again, after all peers refused."""
@@ -146,8 +147,8 @@ class Validity:
         """The subscriptions whose search for retained publications has results or needs a page. Readers clear it."""
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
-        self.report_withdrawal: Callable[[str, str, Callable[[], None]], None] | None = None
-        """With `valid.forwarded`, publishes that a key was withdrawn by a client, and calls its last argument."""
+        self.report: Callable[[str, bytes, Callable[[], None] | None], None] | None = None
+        """`DetachedPublishers.report`, which is constructed later."""
         self.warning = ""
         """A line for the operator's log. The consumer clears it."""
         self._next_warning_ms = 0
@@ -384,10 +385,12 @@ class Validity:
         The reply for the client, whose id is `by`, is then added to `withdrawn`.
         """
         answer: Done | Refused = Done(request)
+        report, removed = self.report if by else None, []
 
         def check(holder: KeyHolder) -> bool:
             nonlocal answer
-            answer = Done(request, has_deleted=is_mqtt)  # `deny` replaces this reply
+            answer = Done(request, has_deleted=is_mqtt and permits is not None)  # `deny` replaces this reply
+            removed.append(holder)
             return permits is None or permits(holder)
 
         def deny(_: int, reason: str) -> None:
@@ -396,12 +399,21 @@ class Validity:
 
         def done() -> None:
             reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
-            if self.report_withdrawal is None or is_mqtt or not by or isinstance(answer, Refused):
-                reply()
-            else:
-                self.report_withdrawal(key, by, reply)
+            if report is not None and not isinstance(answer, Refused):
+                if self._settings.forwarded and not is_mqtt:  # an empty MQTT message is its own notice
+                    reply = partial(report, WITHDRAWALS, withdrawal_notice(key, by), reply)
+                if removed and self.replacing.is_watched:
+                    last = max(removed, key=lambda one: one.version)
+                    notice = removal_notice(key, (last.publisher, last.instance, last.sequence), last.payload)
+                    reply = partial(report, REMOVALS, notice, reply)
+            reply()
 
-        self.replacing.claim({key: NOBODY}, permits=permits and check, deny=deny, done=done)
+        self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
+
+    def _report_removal(self, origin: Key, kept: Kept) -> None:
+        """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
+        if self.report is not None and self._settings.forwarded:
+            self.report(REMOVALS, removal_notice(kept.key, origin, kept.payload), None)
 
     def _begin(
         self,
@@ -412,7 +424,7 @@ class Validity:
         sequence: int,
         found: set[int],
     ) -> None:
-        found = found | set(self.store.withdraw(publisher, instances, sequence))
+        found = found | set(self.store.withdraw(publisher, instances, sequence, self._report_removal))
         others = {slot for slot in self._slots if slot != self._slot}
         one = Withdrawal(session, request, publisher, instances, sequence, found, others)
         if not others:
@@ -512,7 +524,7 @@ class Validity:
                 for message in messages:
                     self.received(sender, message, leaving=leaving)
             case WithdrawValid(query, publisher, instances, sequence):
-                withdrawn = self.store.withdraw(publisher, instances, sequence)
+                withdrawn = self.store.withdraw(publisher, instances, sequence, self._report_removal)
                 self._send_when_written(sender, WithdrawnValid(query, withdrawn))
             case WithdrawnValid(query, instances):
                 withdrawal = self._withdrawals.get(query)

@@ -11,6 +11,7 @@ import hmac
 from collections.abc import Mapping
 from typing import Any, Final
 
+from cluster.config.ngsi import RECORD_ATTRIBUTES
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
 from cluster.language.normal import ABSENT, NOTHING, AnyAtom, GeoAtom, Kinds, NormalForm
@@ -19,7 +20,6 @@ from cluster.messages import Definition
 from cluster.mqtt.publishing import retained_key
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import TopicMeaning
-from cluster.uplink.forms import LOCAL_STATE
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
 from cluster.uplink.privacy.names import Names, nested_views, paths_of
 from cluster.uplink.privacy.payloads import checked_content, is_json_document, is_payload_copy, masked
@@ -94,7 +94,7 @@ class Privacy:
         """Return what may leave of a reading, which is changed in place, or the label of the rule that withholds it."""
         if reading.publisher.startswith(PUBLISHER_PREFIX):
             return self._apply_to_result(reading)
-        if reading.key.startswith(INTERNAL_KEYS) or not LOCAL_STATE.isdisjoint(reading.attributes):
+        if reading.key.startswith(INTERNAL_KEYS) or not RECORD_ATTRIBUTES.isdisjoint(reading.attributes):
             return Withheld("internal")
         if not self._has_rules:
             return Leaves(reading)

@@ -6,6 +6,7 @@ import contextlib
 import sqlite3
 from collections import deque
 from itertools import count
+from pathlib import Path
 
 from actors.uplink.outbox_file import SCHEMA, OutboxFile
 from cluster.config import config_from
@@ -127,7 +128,7 @@ class MemoryStore(OutboxFile):
     """The real SQL in memory. `fault` makes the next commit that changes anything fail: before, after or disk."""
 
     def __init__(self):
-        self._path = "outbox"
+        self._path = Path("outbox")
         self._database = sqlite3.connect(":memory:", isolation_level=None)
         self._database.executescript(SCHEMA)
         self.fault = None
@@ -135,6 +136,9 @@ class MemoryStore(OutboxFile):
 
     def lacks_space(self):
         return self.is_full
+
+    def _keep_ballast(self):
+        pass
 
     @contextlib.contextmanager
     def transaction(self):

@@ -34,7 +34,7 @@ from cluster.uplink.machine import Uplink
 from cluster.uplink.reading import NoPrivacyRules, Reading
 from cluster.uplink.settings import OutboxSettings
 from cluster.uplink.source import SubscribingSource
-from cluster.wire.retention import WITHDRAWALS_FILTER
+from cluster.wire.retention import REMOVED, WITHDRAWALS_FILTER
 from tests.sim.client import Violation
 from tests.sim.edge.network import MemoryStore
 
@@ -241,7 +241,7 @@ class City:
             held.filter
             for one in sessions
             for held in one.subscription_texts.values()
-            if held.filter != WITHDRAWALS_FILTER
+            if held.filter != WITHDRAWALS_FILTER and REMOVED not in held.filter
         ]
 
 

@@ -201,7 +201,7 @@ async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(mach
     config = machines[0].config
     async with coordinator(config, tmp_path / "first"):
         for state in ("starting", "retrying"):
-            said = []
-            await open_admin(config).sinks({"revision": "reloaded", "sinks": {"chat": {"state": state}}})
+            said, row = [], {"state": state, "has_queue": state == "retrying"}
+            await open_admin(config).sinks({"revision": "reloaded", "sinks": {"chat": row}})
             await detached.start_or_attach(config, fresh=False, say=said.append)
             assert any("sinks have not started" in line for line in said) == (state == "starting")

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import copy
+import os
+from functools import partial
+from unittest.mock import MagicMock
 
 import pytest
 
 from actors.commands.status import loss_lines, machine_lines
 from actors.monitoring.machine_loss import loss_risks
+from actors.startup import ray_facts
 from cluster.config import Config, config_from
 from cluster.errors import ConfigError
+from cluster.output.folders import boot_id
 
 SETTINGS = {
     "ray": {"address": "auto", "cpus_per_role": 0.5},
@@ -63,6 +68,8 @@ def test_a_sound_cluster_may_lose_any_machine():
         ("status.environment.ray.has_redis", None, "ray_unknown"),
         ("status.environment.ray", {"error": "no response"}, "ray_unknown"),
         ("status.members.2.host", "head", "busy_head"),
+        ("status.environment.ray.machines", {"head": "1", "a": "2", "b": "3", "c": "1"}, "shared_head"),
+        ("status.environment.ray.machines", {"head": "1", "a": "2", "b": "3"}, "ray_unknown"),
         ("status.machines.2.cpus", 0.9, "capacity"),
         ("status.machines.2.state", "draining", "capacity"),
     ],
@@ -79,6 +86,33 @@ def test_each_weakness_is_reported_alone(path, value, risk):
 def test_the_former_ray_node_of_a_rebooted_machine_does_not_count():
     former = STATUS["machines"][2] | {"state": "silent"}
     assert loss_risks(config_from(SETTINGS), STATUS | {"machines": [*STATUS["machines"], former]}) == {}
+
+
+@pytest.mark.parametrize(
+    ("boot_ids", "risks"), [("1234", []), ("1223", ["no_standby", "connection_points", "capacity"])]
+)
+def test_pods_count_by_their_machines(boot_ids, risks):
+    status = copy.deepcopy(STATUS)
+    status["environment"]["ray"]["machines"] = dict(zip(["head", *"abc"], boot_ids, strict=True))
+    assert list(loss_risks(config_from(SETTINGS), status)) == risks
+
+
+@pytest.mark.parametrize("is_pod", [False, True])
+def test_only_pods_are_asked_for_their_machines_and_only_once(is_pod, monkeypatch):
+    ray, probes = MagicMock(), []
+    ray.nodes.return_value = [
+        {"NodeID": name, "Alive": True, "NodeManagerAddress": name, "Resources": resources}
+        for name, resources in (("head", {ray_facts.HEAD: 1}), ("a", {"CPU": 4}), ("lost", {"CPU": 4}))
+    ]
+    ray.remote.return_value = lambda probe: probes.append(probe) or MagicMock(remote=lambda: partial(probe))
+    ray.wait = lambda tasks, **_: (tasks[:2], tasks[2:])  # the lost pod never answers
+    ray.get = lambda probe: probe()
+    monkeypatch.setattr(ray_facts, "_ray", lambda: ray)
+    monkeypatch.setattr(os, "environ", {"KUBERNETES_SERVICE_HOST": "unused"} if is_pod else {})
+    reader = ray_facts.RayFacts()
+    facts = reader.read()
+    assert (reader.read(), facts["has_redis"], len(probes)) == (facts, False, 3 if is_pod else 1)
+    assert facts.get("machines") == ({"head": boot_id(), "a": boot_id()} if is_pod else None)
 
 
 def test_a_single_machine_may_not_be_lost():

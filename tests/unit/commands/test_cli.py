@@ -610,12 +610,16 @@ def test_status(document: dict[str, Any], code: int, admin: FakeAdmin) -> None:
     admin.document = document
     result = kittiwake("status", "--json")
     assert result.exit_code == code
-    assert json.loads(result.stdout) == document | {"machine_loss": {"is_safe": False, "risks": {"one_machine": ANY}}}
+    shown = json.loads(result.stdout)
+    assert bool(shown.pop("health")) == bool(code)
+    loss = {"is_safe": False, "risks": {"one_machine": ANY}}
+    assert shown == document | {"file_differences": [], "machine_loss": loss}
     assert kittiwake("status").exit_code == code
 
 
 def test_status_shows_what_top_shows_in_80_columns(admin: FakeAdmin) -> None:
-    lines = kittiwake("status").stdout.splitlines()
+    *lines, verdict = kittiwake("status").stdout.splitlines()
+    assert verdict == "healthy"
     top = kittiwake("top", "--once").stdout.splitlines()
     assert lines[1:-3] == top[1:], "the first line has the time"
     assert lines[0].startswith("kittiwake local: serving, view 1, 2 clients")
@@ -624,7 +628,7 @@ def test_status_shows_what_top_shows_in_80_columns(admin: FakeAdmin) -> None:
     assert "matched=1,234" not in lines[-1]
     verbose = kittiwake("status", "-v").stdout.splitlines()
     assert verbose[1 : len(lines)] == lines[1:]
-    assert verbose[len(lines) + 1 :] == describe(STATUS).splitlines()
+    assert verbose[len(lines) + 1 :] == [*describe(STATUS).splitlines(), verdict]
 
 
 def test_status_without_a_cluster(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -55,13 +56,15 @@ class Launched:
         monkeypatch.setattr(
             actors.web.child, "web_child", lambda config, say: nullcontext(SimpleNamespace(url=PAGE, update=None))
         )
-        monkeypatch.setattr(actors.sinks.supervisor, "running_sinks", lambda config, log: nullcontext())
+        monkeypatch.setattr(actors.sinks.supervisor, "starting_sinks", lambda config, log: nullcontext(AsyncMock()))
         monkeypatch.setattr(actors.web.addresses, "new_key", lambda config: "KEY")
         monkeypatch.setattr(module, "WATCH_S", 0)
         monkeypatch.setattr(module, "in_container", lambda: False)
 
     @asynccontextmanager
-    async def _launch(self, config: Config, *, fresh: bool, say: Callable[[str], None]) -> AsyncIterator[Broker]:
+    async def _launch(
+        self, config: Config, *, fresh: bool, say: Callable[[str], None], awaited: list[str]
+    ) -> AsyncIterator[Broker]:
         self.configs.append(config)
         say("loading matcher 0")
         try:

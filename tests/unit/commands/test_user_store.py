@@ -11,12 +11,12 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from actors.connecting import read_secret
 from actors.storage import shared_store
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document, open_store, read_document
 from actors.storage.stored_users import change_users, import_users, local_users_warning, users_reader
 from actors.storage.users_file import write_users
-from actors.web.connecting import read_secret
 from actors.web.console.key import new_key, read_key
 from actors.web.users import KnownUsers
 from bench.common.servers import unused_port

@@ -96,6 +96,17 @@ def written(append: AppendOutput) -> list[tuple[str, int, bytes, list[int]]]:
     ]
 
 
+def test_acceptance_times_go_back_only_after_an_acknowledgement() -> None:
+    bench = Bench()
+    retransmitted, former_copy, clock_set_back = (
+        msgspec.structs.replace(run("a", sequence), time_us=time_us, settled=settled)
+        for sequence, time_us, settled in ((6, 900, 5), (7, 800, 0), (8, 100, 6))
+    )
+    bench.join(result([retransmitted, former_copy, clock_set_back], {at: {ANN: [1]} for at in range(3)}))
+    (append,), (deliver,) = bench.take(AppendOutput), bench.sent(Deliver)
+    assert [one.time_us for one in append.matched.runs] == [one[2] for one in deliver.runs] == [900, 900, 100]
+
+
 def test_what_matched_is_written_before_it_is_handed_over() -> None:
     bench = Bench()
     runs = [run("a", 5, 2), run("b", 1, 2)]

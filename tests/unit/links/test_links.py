@@ -13,7 +13,7 @@ from cluster.errors import ConfigError
 from cluster.language import parse
 from cluster.links.directions import LinkOptions
 from cluster.uplink.settings import BrokerSettings
-from cluster.wire.retention import WITHDRAWALS_FILTER
+from cluster.wire.retention import REMOVED, WITHDRAWALS_FILTER
 from tests.edge_broker import edge_broker, write_users
 from tests.faults.proxy import FaultProxy
 from tests.unit.conversation import conversation
@@ -45,7 +45,7 @@ def home_filters(broker):
             held.filter
             for one in sessions
             for held in one.subscription_texts.values()
-            if held.filter != WITHDRAWALS_FILTER
+            if held.filter != WITHDRAWALS_FILTER and REMOVED not in held.filter
         ]
         if is_settled
         else None

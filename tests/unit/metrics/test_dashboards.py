@@ -76,9 +76,21 @@ def test_what_is_not_current_is_named_and_written_anew(
 
 @every_board
 def test_grafanas_own_model_takes_it_and_loses_nothing(path: Path) -> None:
-    model = models.Dashboard.from_json(load(path))
-    assert json.loads(json.dumps(model, cls=JSONEncoder)) == load(path)
+    board = load(path)
+    for mark in board["annotations"].get("list", []):
+        assert mark.pop("titleFormat") == "{{alertname}}"  # the model lacks the options of a data source
+    model = models.Dashboard.from_json(board)
+    assert json.loads(json.dumps(model, cls=JSONEncoder)) == board
     assert not list(mistyped(model, path.stem))
+
+
+@every_board
+def test_a_number_is_never_stale(path: Path) -> None:
+    numbers = [one for one in load(path)["panels"] if one["type"] == "stat"]
+    assert all(target["instant"] and not target["range"] for one in numbers for target in one["targets"])
+    for one in numbers:
+        (mapping,) = one["fieldConfig"]["defaults"]["mappings"]
+        assert (mapping["options"]["match"], mapping["options"]["result"]["color"]) == ("null", "text")
 
 
 def mistyped(value: Any, where: str) -> typing.Iterator[str]:

@@ -6,8 +6,10 @@ import random
 
 import pytest
 
+from cluster.health import faults_of
 from cluster.uplink.destination import LEASE_US, PublishingDestination
 from cluster.uplink.forms import Route, gateway_stamp
+from cluster.uplink.health import uplink_flow
 from cluster.uplink.metrics import uplink_series
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import OutboxSettings
@@ -83,7 +85,7 @@ def test_a_full_outbox_drops_unwanted_readings_first_and_then_the_oldest():
     status = site.status
     assert status.waiting_bytes <= 4000
     assert status.dropped == {"full_unwanted": 40, "full": 100 - status.waiting}
-    assert not status.is_healthy(3600)
+    assert faults_of([uplink_flow("uplink", "up", status)])
     assert "were dropped from the full outbox" in status_lines(status)[-1]
     series = {(one.metric.name, one.labels): one.value for one in uplink_series({"up": status})}
     assert series["kittiwake_outbox_dropped_total", ("up", "full_unwanted")] == 40
@@ -107,7 +109,7 @@ def test_publishers_wait_while_the_outbox_takes_nothing(cause):
     site.reconnect()
     site.run(4)
     assert site.numbers == list(range(60))
-    assert site.status.is_healthy(0)
+    assert not faults_of([uplink_flow("uplink", "up", site.status)], 0)
 
 
 def test_the_age_limit_ignores_a_jump_of_the_clock():
@@ -277,6 +279,16 @@ def test_the_sdk_s_keys_validity_and_withdrawals_are_forwarded():
     assert site.status.taken == site.status.sent == 4
 
 
+def test_the_withdrawal_of_a_publication_without_a_key_is_reported():
+    site = Site()
+    site.sensor.publish({"n": 1}, 60_000)
+    site.run()
+    site.sensor.write(frames.Unpublish(1, 1, 1))
+    site.run()
+    assert (site.status.taken, site.status.not_retained, site.status.withheld) == (1, 1, {})
+    assert "stays retained until it expires" in site.status.last_loss
+
+
 def test_a_command_that_has_expired_during_an_outage_is_dropped():
     site = Site(route=Route(expires_s=2))
     site.process.cut()
@@ -341,3 +353,13 @@ def test_an_odd_publication_does_not_stop_the_uplink(payload):
     other.publish({"n": 1})
     site.run()
     assert site.numbers == [1]
+
+
+def test_a_reading_that_is_damaged_on_disk_is_counted_and_blocks_nothing():
+    site = Site()
+    site.process.cut()
+    site.publish(range(3))
+    site.process.store._rows("UPDATE waiting SET entry = zeroblob(length(entry)) WHERE place = 1")
+    site.process.restart()
+    site.reconnect()
+    assert (site.numbers, site.status.dropped) == ([1, 2], {"damaged": 1})

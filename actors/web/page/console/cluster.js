@@ -53,10 +53,10 @@ export function view() {
 /** @param {{level: string, text: string, see?: string}[]} findings the worst first */
 function answerView(findings) {
   if (!findings.length) {
-    return html`<p class="answer good"><b>Yes.</b> All slices answer, no connected client has a queue, and nothing was lost in the last minute.</p>`;
+    return html`<p class="answer good"><b>Yes.</b> All slices answer, no sink, condition or uplink is stuck, and nothing was lost recently.</p>`;
   }
   return html`<ul class="answer ${findings[0].level}">
-    <li><b>${findings[0].level === "bad" ? "Not at the moment." : "This needs attention."}</b></li>
+    <li><b>${findings[0].level === "bad" ? "No." : "This needs attention."}</b></li>
     ${findings.map(({ text, see }) =>
       html`<li>${text} ${see ? html`<a href="#/${see}">${see === "size" ? "See the sizes" : "See who"}</a>` : nothing}</li>`)}
   </ul>`;

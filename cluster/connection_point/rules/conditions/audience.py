@@ -7,10 +7,13 @@ readings twice, and a condition would consume its own results. So a result is de
   receive the result (`Permission.admits`);
 * the subscriptions to the shared rule that produced it;
 * a condition defined with `of`, which receives nothing but results, whatever attributes clients publish.
+
+The NGSI server's own records are no readings either. A branch of the filter must name their attribute.
 """
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 from typing import Any
 
@@ -19,6 +22,7 @@ import numpy as np
 
 from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.conditions.runner import OF_RESULTS
+from cluster.config.ngsi import RECORD_ATTRIBUTES, SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
 from cluster.language import decode_normal
@@ -32,13 +36,19 @@ from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIB
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _NAME_BYTES = NAME_ATTRIBUTE.encode()
+_may_have_record = re.compile("|".join(map(re.escape, sorted(RECORD_ATTRIBUTES))).encode()).search
+
+
+def needs_addressing(runs: list[tuple[str, int, int]]) -> bool:
+    """Return whether a publisher is a condition or the NGSI server."""
+    for publisher, _, _ in runs:  # this loop is hot, and `any` and `startswith` are slow
+        if publisher == SERVER_CLIENT_ID or (PUBLISHER_PREFIX in publisher and publisher.startswith(PUBLISHER_PREFIX)):
+            return True
+    return False
 
 
 def has_results(runs: list[tuple[str, int, int]]) -> bool:
-    for run in runs:  # noqa: SIM110  this loop is hot, and `any` and `startswith` are slow
-        if PUBLISHER_PREFIX in run[0] and run[0].startswith(PUBLISHER_PREFIX):
-            return True
-    return False
+    return any(run[0].startswith(PUBLISHER_PREFIX) for run in runs)
 
 
 def takes_results_only(session: Session) -> bool:
@@ -50,8 +60,9 @@ def takes_results_only(session: Session) -> bool:
 
 
 def addressed(session: Session, chunk: Chunk) -> Chunk:
-    """Filter a batch of notifications, removing the named rules' results that this session must not receive."""
-    if not has_results(chunk.runs) and not takes_results_only(session):
+    """Filter a batch of notifications, removing the results and records that this session must not receive."""
+    has_any = needs_addressing(chunk.runs) and (has_results(chunk.runs) or _may_have_record(chunk.payload))
+    if not has_any and not takes_results_only(session):
         return chunk
     numbers = iter(columns.unpack(UINT32, chunk.numbers))
     kept = [
@@ -68,13 +79,15 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
 
 
 def addressed_valid(session: Session, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
-    """Return the retained publications without the named rules' results that the subscription must not receive."""
+    """Return the retained publications without the results and records that the subscription must not receive."""
     return [one for one in publications if _is_for(session, number, one.publisher, one.payload)]
 
 
 def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bool:
     is_result = publisher.startswith(PUBLISHER_PREFIX)
     is_shared = publisher.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
+    if publisher == SERVER_CLIENT_ID and _may_have_record(payload) and not _asks_for_record(session, number, payload):
+        return False
     if session.is_condition:
         return is_result and not is_shared if number == OF_RESULTS else not is_result
     if not is_result:
@@ -87,6 +100,16 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bo
         return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
     asking, is_whole = _asking(held.normal_form, SHARED_ATTRIBUTE if is_shared else NAME_ATTRIBUTE)
     return (is_whole or normal_matches(asking, _attributes(payload))) and session.permission.admits(payload)
+
+
+def _asks_for_record(session: Session, number: int, payload: bytes) -> bool:
+    """Return whether a publication of the NGSI server is an entity, or a record that the subscription names."""
+    attributes, held = _attributes(payload), session.subscriptions.held.get(number)
+    form = None if held is None else held.normal_form
+    return all(
+        form is not None and normal_matches(_asking(form, name)[0], attributes)
+        for name in RECORD_ATTRIBUTES.intersection(attributes)
+    )
 
 
 def _own_filter(session: Session, number: int) -> Tree:

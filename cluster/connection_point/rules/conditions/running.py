@@ -26,6 +26,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import FilterError
+from cluster.health import STALLED_GAUGE
 from cluster.messages import (
     COORDINATOR_PEER,
     Again,
@@ -58,6 +59,8 @@ class ConditionEndpoint(ClientEndpoint):
         self._out = out
         self.inbox: list[frames.ServerFrame] = []
         self.is_closed = False
+        self.oldest: tuple[int | None, int] = None, 0
+        """The runner's oldest waiting result, and since when it has been that."""
 
     def send(self, frame: frames.ServerFrame) -> None:
         if not self.inbox:
@@ -140,6 +143,16 @@ class RunningConditions:
             self._look()
             for endpoint in self._endpoints.values():
                 self._report(endpoint.runner.report)
+                if endpoint.runner.oldest != endpoint.oldest[0]:
+                    endpoint.oldest = endpoint.runner.oldest, self._clock.now_ms
+
+    def gauges(self) -> dict[str, int]:
+        """Return how long each condition with waiting results has had none of them acknowledged."""
+        return {
+            STALLED_GAUGE + one.runner.definition.name: stalled_ms
+            for one in self._endpoints.values()
+            if one.oldest[0] is not None and (stalled_ms := self._looked_ms - one.oldest[1])
+        }
 
     def _connected(self) -> set[str]:
         return {one.runner.definition.name for one in self._endpoints.values() if not one.is_closed}

@@ -28,6 +28,8 @@ from actors.storage.store import CoordinatorStore
 from cluster.client import connect
 from cluster.config import load_config
 from cluster.errors import ConnectionLostError, RefusedError
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import ConnectPacket, SubscribePacket, TopicRequest
 from cluster.output.disk import LocalDisk
 from cluster.output.identity import log_ids, shared_ends
 from cluster.output.verify import verify
@@ -35,6 +37,7 @@ from cluster.timestamps import iso_text
 from tests.edge_broker import write_users
 from tests.unit.commands.test_cli import kittiwake
 from tests.unit.conversation import conversation
+from tests.unit.output.test_shells import until
 from tests.waiting import PATIENCE_S
 
 BUSY = """
@@ -333,6 +336,29 @@ async def test_a_restored_condition_reuses_no_number_of_the_original(tmp_path, m
             assert [await numbers_until_end(stored) for _ in range(3)] == [[1], [2, 3], [4, 5]]
             await survivor.close()
     assert not verify(LocalDisk(tmp_path / "b/output")).problems
+
+
+@conversation
+async def test_an_mqtt_client_learns_how_to_read_the_past_after_a_restore(tmp_path, caplog):
+    file = tmp_path / "a.yaml"
+    file.write_text(
+        "data_directory: a\nclient_port: {port: 0}\nmqtt: {port: 0}\nmetrics: {enabled: false}\n"
+        "output: {path: out, all: true}"
+    )
+    async with single_process_broker(load_config(file)) as broker, connect(broker.url) as client:
+        await client.publish({"topic": "air/1", "n": 1}, ack="stored")
+        await asyncio.to_thread(make_backup, broker.config, file, tmp_path / "b.zip")
+    restore_backup(tmp_path / "b.zip", tmp_path / "b")
+    async with single_process_broker(load_config(tmp_path / "b/broker.yaml")) as broker:
+        reader, writer = await asyncio.open_connection("127.0.0.1", broker.mqtt_port)
+        with contextlib.closing(writer):
+            writer.write(encode(ConnectPacket(version=5, client_id="historian"), 5))
+            writer.write(encode(SubscribePacket(1, (TopicRequest("where/n > 0 since 24h/air/#"),)), 5))
+            assert b"restore" in await reader.readuntil(b"'partial' accepts what is stored")
+            writer.write(encode(SubscribePacket(2, (TopicRequest("where/n > 0 since 24h partial/air/#"),)), 5))
+            await reader.readuntil(b"where/n > 0 since 24h partial/air/1")
+            await until(lambda: "has skipped a gap" in caplog.text)
+    assert "messages dropped" not in caplog.text
 
 
 @conversation

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -19,6 +20,7 @@ from actors.commands.status import mqtt_line
 from actors.runtime.start import _mqtt_port
 from actors.startup.obstacles import check_start
 from actors.storage.users_file import UsersFile
+from bench.common.servers import unused_port
 from cluster.config import ClientPort, Config, Layers, MqttListener, MqttSettings, TlsFiles, config_from, load_config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.mqtt.packets import PublishPacket
@@ -33,14 +35,8 @@ from tests.unit.mqtt.device import Device
 
 def free_ports(count: int) -> list[int]:
     """Return free loopback ports, each followed by another free port for a second connection point."""
-    ports: list[int] = []
-    with contextlib.ExitStack() as held:
-        while len(ports) < count:
-            port = held.enter_context(socket.create_server((LOOPBACK, 0))).getsockname()[1]
-            with contextlib.suppress(OSError, OverflowError):
-                held.enter_context(socket.create_server((LOOPBACK, port + 1)))
-                ports.append(port)
-    return ports
+    pairs = iter(lambda: (unused_port(), unused_port()), None)
+    return list(itertools.islice((port for port, following in pairs if following == port + 1), count))
 
 
 @contextlib.asynccontextmanager

@@ -12,11 +12,11 @@ import struct
 import pytest
 from websockets.asyncio.client import connect as connect_web
 
+from actors import connecting
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import WebRules
 from actors.listener.proxies import MISSING
-from actors.web import connecting
 from cluster.client import connect
 from cluster.config import ClientPort
 from cluster.errors import CodecError

@@ -8,6 +8,7 @@ import json
 from typing import NamedTuple
 
 import msgspec
+import psycopg
 from aiohttp import web
 
 from actors.sinks.sink import SinkRunner
@@ -22,6 +23,8 @@ FAST_RETRY_S = (0.01, 0.05)
 class Request(NamedTuple):
     headers: dict
     body: bytes
+    target: str
+    transport: asyncio.Transport
 
     @property
     def attributes(self):
@@ -41,7 +44,7 @@ class Receiver:
         return [one.attributes["n"] for one in self.accepted]
 
     async def _handle(self, raw):
-        request = Request(dict(raw.headers), await raw.read())
+        request = Request(dict(raw.headers), await raw.read(), raw.raw_path, raw.transport)
         self.requests.append(request)
         response = self.respond(request)
         if asyncio.iscoroutine(response):
@@ -89,6 +92,12 @@ def numbered(*limits, **attributes):
 
 def letters(broker):
     return [json.loads(line) for line in pending_letters(read_dead_letters(broker.config))]
+
+
+def query(url, statement):
+    with psycopg.connect(url, autocommit=True) as connection:
+        cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else None
 
 
 def notification(position=1, time_us=1_700_000_000_000_000, **attributes):

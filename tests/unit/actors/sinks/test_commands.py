@@ -12,6 +12,7 @@ import yaml
 from click.testing import CliRunner
 
 from actors.cli import main
+from actors.commands.sink import _show
 from actors.edge.broker import single_process_broker
 from actors.sinks.supervisor import running_sinks
 from cluster.config import load_config
@@ -30,6 +31,9 @@ HOOK = "webhook: {url: 'http://127.0.0.1/'}"
         ("{filter: n > 1, webhook: {ulr: x}}", r"sinks.a.webhook.ulr: no such key \(did you mean url"),
         ("{filter: n > 1, webhook: {}}", "sinks.a.webhook: needs exactly one of url and url_file"),
         ("{filter: n > 1, webhook: {url: 'file:///x'}}", "must begin with http"),
+        ("{filter: n > 1, webhook: {url: 'http://a', proxy: 'b:3128'}}", "webhook.proxy: must begin with http://"),
+        ("{filter: n > 1, webhook: {url: 'http://a', proxy: 'http://b', proxy_file: c}}", "at most one of proxy"),
+        ("{filter: n > 1, webhook: {url: 'http://a', accepted_statuses: [404], refused_statuses: [404]}}", "also in"),
         (f"{{filter: n >> 1, {HOOK}}}", "sinks.a.filter: "),
         (f"{{filter: n > $limit, {HOOK}}}", "cannot have \\$names"),
         (f"{{filter: n > 1 then lifetime 1h, {HOOK}}}", "does not end"),
@@ -42,6 +46,41 @@ def test_a_wrong_sink_is_refused_with_its_line(tmp_path, sink, message):
     (tmp_path / "c.yaml").write_text(f"sinks:\n  a: {sink}\n")
     with pytest.raises(ConfigError, match=f"c.yaml:2: .*{message}"):
         load_config(tmp_path / "c.yaml")
+
+
+@pytest.mark.parametrize("key", ["proxy", "proxy_file"])
+def test_a_webhook_uses_its_configured_proxy_and_statuses(tmp_path, monkeypatch, key):
+    monkeypatch.setattr("actors.commands.running.SIGNALS", ())
+
+    async def scenario():
+        async with Receiver(lambda _: 404) as proxy, Receiver() as target:
+            (tmp_path / "proxy.url").write_text(f"http://u:p@127.0.0.1:{proxy.port}\n")
+            value = "proxy.url" if key == "proxy_file" else f"http://127.0.0.1:{proxy.port}"
+            webhook = {"url": target.url, key: value, "accepted_statuses": [404]}
+            (tmp_path / "c.yaml").write_text(yaml.safe_dump({"sinks": {"a": {"filter": "*", "webhook": webhook}}}))
+            arguments = ["sink", "test", "a", '{"n": 1}', "--config", str(tmp_path / "c.yaml")]
+            result = await asyncio.to_thread(CliRunner().invoke, main, arguments)
+            assert result.exit_code == 0, result.output
+            (request,) = proxy.requests
+            assert (request.headers["Host"], target.requests) == (f"127.0.0.1:{target.port}", [])
+            assert request.headers.get("Proxy-Authorization") == ("Basic dTpw" if key == "proxy_file" else None)
+
+    asyncio.run(scenario())
+
+
+def test_gaps_in_the_stored_past_are_listed_apart_from_drops(tmp_path, capsys):
+    async def scenario():
+        async with Receiver() as receiver:
+            sinks = {"a": {"filter": "exists n since 1h", "webhook": {"url": receiver.url}}}
+            async with edge_broker(tmp_path) as broker:
+                await publish(broker, numbered(1))  # which nothing stores
+            output = {"path": "output", "all": True}
+            async with edge_broker(tmp_path, sinks=sinks, output=output) as broker, running(broker, "a") as sink:
+                await until(lambda: sink.progress.gaps)
+                _show({"a": sink.report()}, as_json=False)
+
+    asyncio.run(scenario())
+    assert capsys.readouterr().out.split()[-4:] == ["0", "and", "1", "gap"]
 
 
 def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
@@ -72,7 +111,7 @@ def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
                 listed = await kittiwake("sink", "list", code=1)
                 assert "missing.url: No such file" in listed
                 assert "s3cret" not in listed
-                assert "sink broken has failed" in await kittiwake("status")
+                assert "sink broken has failed" in await kittiwake("status", code=1)
                 series = {(one.metric.name, *one.labels): one.value for one in reports.series()}
                 assert series["kittiwake_sink_notifications_total", "chat", "dead_letter"] == 1
                 assert (series["kittiwake_sink_up", "chat"], series["kittiwake_sink_up", "broken"]) == (1, 0)

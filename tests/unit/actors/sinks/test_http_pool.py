@@ -33,6 +33,9 @@ class Server:
         with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
             while True:
                 head = await reader.readuntil(b"\r\n\r\n")
+                if head.startswith(b"OPTIONS"):  # the sender's check after a broken connection
+                    self.writers.remove(writer)
+                    break
                 length = re.search(rb"Content-Length: (\d+)", head, re.IGNORECASE)
                 self.requests.append(head + await reader.readexactly(int(length[1]) if length else 0))
                 reply = next(self.replies)

@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from datetime import UTC, datetime
 
-import psycopg
 import pytest
 
-from actors.sinks.consumer import DeliveryError
+from actors.sinks.consumer import DeliveryError, UndeliverableError
 from actors.sinks.postgres import PostgresDestination
+from actors.sinks.postgres_ledger import DEFINITION, PAGE, PAGES
 from cluster.config.sinks import PostgresSink
 from tests.edge_broker import edge_broker
-from tests.unit.actors.sinks.harness import letters, notification, numbered, publish, running
+from tests.unit.actors.sinks.harness import letters, notification, numbered, publish, query, running
 from tests.waiting import until
-
-
-def query(url, statement):
-    with psycopg.connect(url, autocommit=True) as connection:
-        cursor = connection.execute(statement)
-        return cursor.fetchall() if cursor.description else None
 
 
 def stored(url):
@@ -28,9 +23,18 @@ def stored(url):
 
 
 async def write(url, batch, session="s", table="r", columns=None, **options):
-    settings = PostgresSink(table, url, columns=columns or {"n": "bigint"})
+    """Write a batch, or each row alone if it is refused, and return the reasons for refused rows by position."""
+    settings, rejected = PostgresSink(table, url, columns=columns or {"n": "bigint"}), {}
     async with PostgresDestination("a", settings, session, **options) as destination:
-        return await destination.write(batch)
+        try:
+            await destination.write(batch)
+        except UndeliverableError:
+            for one in batch:
+                try:
+                    await destination.write([one])
+                except UndeliverableError as error:
+                    rejected[one.position] = str(error)
+    return rejected
 
 
 def batch(*limits, **more):
@@ -53,10 +57,42 @@ def test_positions_that_are_used_again_are_not_skipped(store_url):
     assert stored(store_url) == [1, 1, 2, 2]
 
 
+@pytest.mark.parametrize("time_us", [1_600_000_000_000_000, 1_700_000_000_000_000])
+def test_clones_of_one_disk_skip_only_their_own_rows_whatever_their_clocks(store_url, time_us):
+    clone = [notification(n, time_us, n=-n) for n in range(1, 200)]
+    for rows in (batch(1, 301), clone[:50], batch(100, 301), clone):
+        asyncio.run(write(store_url, rows))
+    assert stored(store_url) == [*range(-199, 0), *range(1, 301)]
+
+
+def test_the_ledger_reuses_its_pages(store_url):
+    rows = [notification(1 + lap * PAGE * PAGES, n=lap) for lap in range(3)]
+    for part in (rows[:1], rows[1:], rows[2:]):
+        asyncio.run(write(store_url, part))
+    assert (stored(store_url), query(store_url, "SELECT count(*) FROM kittiwake_sinks")) == ([0, 1, 2], [(2,)])
+
+
+def test_the_position_that_an_earlier_release_stored_is_respected(store_url):
+    query(store_url, DEFINITION.format("kittiwake_sinks"))
+    query(store_url, """INSERT INTO kittiwake_sinks VALUES ('a', 's', 4, 1700000000, '{"2": "refused"}')""")
+    for rows in (batch(1, 4), batch(4, 7), batch(1, 7)):
+        asyncio.run(write(store_url, rows))
+    assert stored(store_url) == [2, 5, 6]
+
+
+def test_an_earlier_releases_position_skips_no_new_reading_on_a_clock_that_is_behind(store_url):
+    query(store_url, DEFINITION.format("kittiwake_sinks"))
+    query(store_url, f"INSERT INTO kittiwake_sinks VALUES ('a', 's', 4, {time.time() + 86_400})")
+    rows = batch(1, 4)
+    rows[0].redelivered = True
+    asyncio.run(write(store_url, rows))
+    assert stored(store_url) == [2, 3]
+
+
 def test_bad_rows_are_rejected_again_after_a_crash(store_url):
     query(store_url, "CREATE TABLE r (n bigint CHECK (n <> 7) UNIQUE DEFERRABLE INITIALLY DEFERRED)")
     rows = batch(1, 10)
-    rows[1:4] = notification(2, n="many"), notification(3, n=3, text="\0"), notification(4, n=1)
+    rows[1:4] = notification(2, n="many"), notification(3, n=1e30), notification(4, n=1)
     for _ in range(2):
         rejected = asyncio.run(write(store_url, rows))
         assert list(rejected) == [2, 3, 4, 7]

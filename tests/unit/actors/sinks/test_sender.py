@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
+import ssl
 
 import pytest
+import uvloop
 from aiohttp import web
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from actors.sinks.consumer import DeliveryError, DestinationGoneError, UndeliverableError
 from actors.sinks.sender import WebhookSender, retry_after_s
-from actors.sinks.urls import AllowedUrls, is_refused
+from actors.sinks.urls import AllowedUrls, http_url, is_refused
 from cluster.errors import ConfigError
 from tests.unit.actors.sinks.harness import Receiver
+from tests.unit.client.certificates import Authority
 
 
 def post(respond, url=None, **options):
@@ -25,7 +28,9 @@ def post(respond, url=None, **options):
         async with Receiver(respond) as receiver:
             sender = WebhookSender(**options)
             try:
-                return await sender.post(URL((url or receiver.url).format(port=receiver.port)), b"{}", {}), receiver
+                return await sender.post(
+                    http_url((url or receiver.url).format(port=receiver.port)), b"{}", {}
+                ), receiver
             except DeliveryError as error:
                 return error, receiver
             finally:
@@ -36,7 +41,7 @@ def post(respond, url=None, **options):
 
 @pytest.mark.parametrize(
     ("status", "kind"),
-    [(204, int), (400, UndeliverableError), (413, UndeliverableError), (410, DestinationGoneError)]
+    [(204, int), (409, int), (400, UndeliverableError), (413, UndeliverableError), (410, DestinationGoneError)]
     + [(status, DeliveryError) for status in (401, 404, 429, 503)],
 )
 def test_the_status_decides_what_follows(status, kind):
@@ -50,6 +55,67 @@ def test_a_redirect_is_not_followed():
     error, receiver = post(lambda _: web.Response(status=307, headers={"Location": "/elsewhere"}))
     assert "redirects are not followed" in str(error)
     assert len(receiver.requests) == 1
+
+
+@pytest.mark.parametrize(
+    ("status", "location", "probed", "kind"),
+    [
+        (302, "https://script.example/macros/echo?key=login", 302, int),
+        (303, "/lessons/thanks", 405, int),
+        (302, "/login?next=/result", 200, DeliveryError),
+        (302, "https://sso.example/result", 200, DeliveryError),
+        (302, "/anmelden", 302, DeliveryError),
+        (302, "/anmelden", 503, DeliveryError),
+        (302, "/anmelden?next=/result", 200, UndeliverableError),
+        (302, "/v2/success", 302, DeliveryError),
+        (303, "http://[", 405, UndeliverableError),
+        (301, "/thanks", 405, DeliveryError),
+    ],
+)
+def test_only_a_redirect_to_a_result_is_a_delivery(status, location, probed, kind):
+    def respond(request):
+        return web.Response(status=status if request.body else probed, headers={"Location": location})
+
+    assert type(post(respond, "http://127.0.0.1:{port}/v1/success")[0]) is kind
+
+
+def test_further_statuses_can_be_final():
+    assert post(lambda _: 404, accepted_statuses=[404])[0] == 404
+    assert all(type(post(lambda _, s=s: s, refused_statuses=[404, 409])[0]) is UndeliverableError for s in (404, 409))
+
+
+def test_the_query_is_sent_as_written():
+    _, receiver = post(lambda _: 200, "http://127.0.0.1:{port}/a?sp=%2Fb%2f%7E&c=é#d")
+    assert receiver.requests[0].target == "/a?sp=%2Fb%2f%7E&c=%C3%A9"
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_requests_go_through_a_proxy(scheme, tmp_path):
+    authority, heads = Authority(tmp_path), []
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(*authority.certificate("hooks.invalid"))
+
+    async def serve(reader, writer):
+        while len(heads) < 2 + (scheme == "https"):
+            heads.append((await reader.readuntil(b"\r\n\r\n")).decode())
+            is_tunnel = heads[-1].startswith("CONNECT")
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n" if is_tunnel else b"HTTP/1.1 204 OK\r\n\r\n")
+            if is_tunnel:
+                await writer.start_tls(tls)
+        writer.close()
+
+    async def scenario():
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            proxy = URL(f"http://u:p@127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            sender = WebhookSender(ca=str(authority.file), proxy=proxy)
+            for _ in range(2):
+                assert await sender.post(URL(f"{scheme}://hooks.invalid/a"), b"", {}) == 204
+            await sender.close()
+
+    uvloop.run(scenario())  # as in the sink process
+    assert heads[0].startswith("POST http://hooks.invalid/a " if scheme == "http" else "CONNECT hooks.invalid:443 ")
+    assert "Proxy-Authorization: Basic dTpw" in heads[0]
+    assert ("Proxy-Authorization" in heads[1]) == (scheme == "http")
 
 
 def test_a_server_that_hangs_times_out():

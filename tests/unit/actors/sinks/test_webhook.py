@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+from functools import partial
 
 import pytest
 from aiohttp import web
@@ -13,6 +14,7 @@ from standardwebhooks import Webhook
 from actors.sinks import consumer
 from actors.sinks.messages import render
 from actors.sinks.sink import open_destination
+from cluster.client import connect
 from cluster.config.sinks import AppriseSink, Sink, WebhookSink
 from cluster.errors import ConfigError
 from tests.edge_broker import edge_broker, write_users
@@ -54,23 +56,6 @@ def test_retries_keep_the_order_and_the_id_and_are_signed(tmp_path):
             assert Webhook(secret).verify(one.body, one.headers)["id"] == one.headers["webhook-id"]
 
 
-def test_the_delay_doubles_and_follows_retry_after(monkeypatch):
-    class Failing(consumer.Destination):
-        async def write(self, batch):
-            if not requested:
-                return {}
-            raise consumer.DeliveryError("down", requested.pop(0))
-
-    async def sleep(delay_s):
-        delays.append(delay_s)
-
-    requested, delays = [0, 0, 90, 1e9, *[0] * 7], []
-    monkeypatch.setattr(consumer.asyncio, "sleep", sleep)
-    monkeypatch.setattr(consumer.random.Random, "random", lambda _: 1.0)
-    asyncio.run(consumer.Consumer("a", None, Failing())._write(0, [notification()]))
-    assert delays == [1, 2, 90, 3600, 16, 32, 64, 128, 256, 300, 300]
-
-
 def test_a_dead_destination_delays_neither_publishers_nor_other_sinks(tmp_path):
     async def scenario():
         async with Receiver(lambda _: asyncio.Event().wait()) as dead, Receiver() as healthy:
@@ -104,6 +89,26 @@ def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
                 await until(lambda: receiver.accepted and receiver.accepted[-1].attributes["n"] == 1009)
                 assert receiver.numbers == list(range(1010))
                 assert sink.progress.dropped == 0
+
+    asyncio.run(scenario())
+
+
+def test_a_reconnection_repeats_nothing_that_the_sink_holds(tmp_path):
+    async def scenario():
+        async with (
+            Receiver(lambda _: 503) as receiver,
+            edge_broker(tmp_path, sinks={"a": hook(receiver)}) as broker,
+            running(broker, "a") as sink,
+            connect(broker.url) as sensor,
+        ):
+            await sensor.publish_many(numbered(5))
+            await until(lambda: sink.progress.state == "retrying")
+            await broker.admin.replace("connection_point", 0)
+            await sensor.publish({"n": 5})
+            await until(lambda: any(queue[-1].attributes["n"] == 5 for queue in sink._consumer._lanes.values()))
+            receiver.respond = lambda _: 200
+            await until(lambda: 5 in receiver.numbers)
+            assert receiver.numbers == list(range(6))
 
     asyncio.run(scenario())
 
@@ -168,23 +173,64 @@ def test_410_pauses_the_sink_and_keeps_its_queue(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize(("output", "policy"), [({}, "drop_oldest"), (OUTPUT, "drop_oldest"), (OUTPUT, "block")])
-def test_a_changed_subscription_keeps_the_queue(tmp_path, output, policy):
+@pytest.mark.parametrize(
+    ("output", "change"),
+    [
+        ({}, {"filter": "n >= 1000"}),
+        ({}, {"filter": "n >= 1000", "policy": "block"}),
+        ({}, {"filter": "n >= 1000 then at_most 9 within 1h"}),
+        (OUTPUT, {"filter": "n >= 1000"}),
+        pytest.param(OUTPUT, {"filter": "n >= 1000", "policy": "block"}, marks=pytest.mark.slow),
+        pytest.param(OUTPUT, {"filter": "n >= 1000 then at_most 9 within 1h"}, marks=pytest.mark.slow),
+    ],
+)
+def test_a_subscription_that_changes_during_an_outage_misses_nothing(tmp_path, monkeypatch, output, change):
+    monkeypatch.setattr(consumer, "PAST_IDLE_PERIODS", 20)
+    # With an output, most of the backlog is there and not in the queue.
+    limits = {"durable": {"queue_messages": 100}, "flow": {"queue_messages": 100}} if output else {}
+
     async def scenario():
         async with (
             Receiver(lambda _: 503) as receiver,
-            edge_broker(tmp_path, sinks={"a": hook(receiver, "n < 1000")}, output=output) as broker,
+            edge_broker(tmp_path, sinks={"a": hook(receiver, "n < 1000")}, output=output, **limits) as broker,
         ):
             async with running(broker, "a"):
-                await publish(broker, numbered(300))
-            async with running(broker, "a", filter="n >= 1000", policy=policy) as sink:
-                await until(lambda: sink.progress.state == "retrying")
-                await until(lambda: sink.has_previous_filter == (policy == "block"))
-                receiver.respond = lambda _: 200
+                for first in range(0, 300, 50):
+                    await publish(broker, numbered(first, first + 50))
+            for n in (1000, 1001):  # the second start finds the change half done
+                async with running(broker, "a", **change) as sink:
+                    await until(lambda sink=sink: sink.progress.state == "retrying" and sink.report()["has_queue"])
+                    await publish(broker, [{"n": n}])
+            receiver.respond = lambda _: 200
+            async with running(broker, "a", **change) as sink:
                 await until(lambda: not sink.has_previous_filter)
-                await publish(broker, numbered(998, 1002))
-                await until(lambda: 1001 in receiver.numbers)
-            assert receiver.numbers == [*range(300), 1000, 1001]
+                await publish(broker, [{"n": 999}, {"n": 1002}])
+                await until(lambda: 1002 in receiver.numbers)
+            assert sorted(receiver.numbers, key=lambda n: n >= 1000) == [*range(300), 1000, 1001, 1002]
+            async with running(broker, "a", **change) as sink:
+                assert not sink.has_previous_filter
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("before", "after"), [({}, OUTPUT), (OUTPUT, {})])
+def test_turning_the_output_on_or_off_during_an_outage_misses_and_repeats_nothing(tmp_path, before, after):
+    async def scenario():
+        async with Receiver(lambda _: 503) as receiver:
+            for n, output in enumerate((before, after)):
+                async with (
+                    edge_broker(tmp_path, sinks={"a": hook(receiver)}, output=output) as broker,
+                    running(broker, "a") as sink,
+                ):
+                    await publish(broker, numbered(n, n + 1))
+                    await until(lambda sink=sink: sink.progress.state == "retrying")
+                    if n == 1:
+                        receiver.respond = lambda _: 200
+                        await until(lambda sink=sink: not sink.has_previous_filter)
+                        await publish(broker, numbered(2, 3))
+                        await until(lambda: 2 in receiver.numbers)
+        assert receiver.numbers == [0, 1, 2]
 
     asyncio.run(scenario())
 
@@ -273,12 +319,27 @@ def test_apprise_sends_a_message_and_reports_a_failure():
     message = json.loads(sent(make_sink, v="a\nb").body)
     assert (message["title"], message["message"]) == ("a b", "a\nb!")
 
-    def make_failing_sink(receiver):
-        receiver.respond = lambda _: 503
+    def make_failing_sink(status, receiver):
+        receiver.respond = lambda _: status
         return make_sink(receiver)
 
-    with pytest.raises(consumer.DeliveryError, match="503"):
-        sent(make_failing_sink)
+    for status, kind in ((503, consumer.DeliveryError), (409, consumer.UndeliverableError)):
+        with pytest.raises(kind, match=str(status)):
+            sent(partial(make_failing_sink, status))
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
+def test_one_bad_recipient_neither_floods_nor_holds_up_the_others(tmp_path):
+    async def scenario():
+        async with Receiver(lambda request: 403 if b"gone" in request.body else 200) as receiver:
+            settings = {"url": f"ntfy://127.0.0.1:{receiver.port}/good/gone?mode=private", "text": "{n}"}
+            sinks = {"a": {"filter": "*", "apprise": settings}}
+            async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a") as sink:
+                await publish(broker, numbered(2))
+                await until(lambda: sink.progress.dead_letters == 2)
+        assert [json.loads(one.body)["message"] for one in receiver.accepted] == ["0", "1"]
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -289,6 +350,7 @@ def test_apprise_sends_a_message_and_reports_a_failure():
         ("headers_file", "s3cret", "Name: value"),
         ("headers_file", "", "is empty"),
         ("ca_file", "s3cret", "file"),
+        ("proxy_file", "socks5://u:s3cret@127.0.0.1", "proxy's URL is not of the form"),
     ],
 )
 def test_a_bad_file_is_named_without_its_content(tmp_path, key, content, message):

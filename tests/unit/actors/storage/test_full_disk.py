@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.commands.status import waiting_lines
 from actors.commands.top import snapshot
 from actors.runtime import shell
 from actors.storage import full_disk, waiting
@@ -25,6 +24,7 @@ from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 from tests.unit.actors.storage.test_session_store import opened
 from tests.unit.connection_point.durable.test_cluster import until
 from tests.unit.conversation import conversation
+from tests.verdict import waiting_lines
 
 HOME = Peer(CONNECTION_POINT, 0)
 LARGE = "x" * 8000

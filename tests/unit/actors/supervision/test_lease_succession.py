@@ -6,7 +6,6 @@ import contextlib
 import pytest
 
 from actors.commands.admin_client import RunFile, admin_of
-from actors.commands.status import waiting_lines
 from actors.runtime import following
 from actors.runtime.following import announce
 from actors.runtime.start import start_coordinator
@@ -24,6 +23,7 @@ from tests.unit.actors.runtime.test_shells import LOOPBACK, SECRET, Sockets
 from tests.unit.actors.storage.contract.conftest import configured, proxied, proxy  # noqa: F401
 from tests.unit.connection_point.durable.test_cluster import until
 from tests.unit.conversation import conversation
+from tests.verdict import waiting_lines
 
 MATCHER_0 = Peer(MATCHER, 0)
 NEVER_MS = 10**9

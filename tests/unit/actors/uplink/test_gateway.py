@@ -11,6 +11,8 @@ from actors.uplink.gateway import running_gateway
 from cluster import connect
 from cluster.client.address import parse_url, tcp_connector
 from cluster.errors import ConfigError
+from cluster.health import faults_of
+from cluster.uplink.health import uplink_flow
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
 from tests.edge_broker import edge_broker, write_users
@@ -117,7 +119,7 @@ async def test_a_refused_login_keeps_the_outbox_and_a_refused_reading_is_kept(tm
         await until(lambda: both.up.status().refused == 1)
         [(reading, reason)] = await both.up.refused()
         assert (reading.attributes, reason[:10]) == ({"n": 1}, "permission")
-        assert not both.up.status().is_healthy(60)
+        assert faults_of([uplink_flow("uplink", "up", both.up.status())])
 
 
 @pytest.mark.parametrize(

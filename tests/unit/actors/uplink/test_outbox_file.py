@@ -2,13 +2,14 @@
 
 import contextlib
 import shutil
+import subprocess
 
 import pytest
 
 from actors.storage.database import StoreError
 from actors.uplink import outbox_file
 from actors.uplink.outbox_file import OutboxFile
-from cluster.uplink.store import DiskError, Waiting
+from cluster.uplink.store import DiskError, Numbered, Waiting
 
 
 @pytest.fixture
@@ -73,3 +74,22 @@ def test_a_backlog_gives_up_its_reserve_when_the_disk_is_full(store, tmp_path):
     with pytest.raises(DiskError, match="full"):
         fill(store, range(1200, 1300))
     assert not (tmp_path / "outbox.db-reserve").exists()
+
+
+@pytest.mark.parametrize("count", [1, 500, 20_000])
+def test_any_backlog_drains_when_another_file_has_filled_the_disk(tmp_path, request, count):
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs", tmp_path], capture_output=True).returncode:
+        pytest.skip("this user may not mount a tmpfs")
+    request.addfinalizer(lambda: subprocess.run(["umount", "--lazy", tmp_path], check=True))
+    with contextlib.closing(OutboxFile(tmp_path / "outbox.db")) as store:
+        with store.transaction():
+            store.append([Waiting(place, None, bytes(200)) for place in range(1, count + 1)])
+        with contextlib.suppress(OSError):
+            (tmp_path / "other").write_bytes(bytes(32 << 20))
+        for _ in range(100):
+            with contextlib.suppress(DiskError), store.transaction():
+                rows = store.waiting(0, 1024, 1 << 20)
+                store.delete_numbered(count)
+                store.delete(row.place for row in rows)
+                store.add_numbered([Numbered(0, b"", False), *(Numbered(row.place, row.entry, False) for row in rows)])
+        assert store.waiting(0, 1, 1) == []

@@ -43,6 +43,10 @@ class Bucket(Disk, S3Disk):
         inside = f"{folder}/" if folder else ""
         return sorted({path[len(inside) :].split("/")[0] for path in list(self.files) if path.startswith(inside)})
 
+    def versions(self, folder):
+        self._reach()
+        return {path: (len(node.data), 0) for path, node in self.files.items() if path.startswith(f"{folder}/")}
+
 
 @contextlib.contextmanager
 def commits_delayed(url, cluster):
@@ -66,6 +70,7 @@ def bucket(monkeypatch):
     """The storage behind every `s3://` URI."""
     bucket = Bucket()
     monkeypatch.setattr("actors.storage.output_storage.open_disk", lambda _: bucket)
+    monkeypatch.setattr("actors.web.output._listings", {})
     return bucket
 
 

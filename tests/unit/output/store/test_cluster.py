@@ -11,7 +11,7 @@ import uuid
 import psycopg
 import pytest
 
-from actors.commands.status import output_line, waiting_lines
+from actors.commands.status import output_line
 from actors.runtime import start
 from actors.storage import store_disk, waiting
 from cluster.client import connect
@@ -25,6 +25,7 @@ from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 from tests.unit.actors.storage.contract.conftest import small_disk  # noqa: F401
 from tests.unit.output.store.conftest import commits_delayed
 from tests.unit.output.test_shells import until
+from tests.verdict import waiting_lines
 
 
 @contextlib.asynccontextmanager

@@ -1,4 +1,4 @@
-"""Connects the web process to its cluster, with the right credentials and TLS settings."""
+"""Connects the web, sink and uplink clients to their own cluster, with the right credentials and TLS settings."""
 
 from __future__ import annotations
 

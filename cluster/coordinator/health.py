@@ -1,0 +1,79 @@
+"""Collects the facts for the health verdict (`cluster/health.py`) from the slices, the sinks and the uplink."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from cluster.coordinator.shared import SharedState
+from cluster.coordinator.sinks import SILENT_MS, SinkReports
+from cluster.coordinator.start_gate import StartGate
+from cluster.health import LOSSES, STALLED_GAUGE, Fault, Flow, broker_faults, faults_of, sink_flow, start_faults
+
+
+class HealthWatch:
+    """Remembers when things happened, which the counters and states alone do not show."""
+
+    def __init__(self, shared: SharedState, sinks: SinkReports, gate: StartGate) -> None:
+        self._shared = shared
+        self._sinks = sinks
+        self._gate = gate
+        self._lost_ms: dict[str, int] = {}
+        """When each counter of LOSSES last rose."""
+        self._uplink: list[Flow] = []
+        self._uplink_heard_ms = 0
+        self._idle_ms: dict[str, int] = {}
+        """Since when each condition has not been running."""
+        self.host_faults: Callable[[], list[Fault]] = list
+        """Returns the faults that only the hosting process knows."""
+
+    def answer(self, uplink: object) -> dict[str, Any]:
+        """Serve `Admin.receivers`. Raises msgspec.ValidationError."""
+        if uplink is not None:
+            self._uplink, self._uplink_heard_ms = msgspec.convert(uplink, list[Flow]), self._shared.now_ms
+            self._gate.awaits_uplink = False
+        return self._gate.state()
+
+    def counted(self, former: Mapping[str, int], counters: Mapping[str, int]) -> None:
+        """Compare two successive heartbeats of a slice."""
+        if former:  # otherwise a new coordinator would take old losses for new ones
+            for name in LOSSES:
+                if counters.get(name, 0) > former.get(name, 0):
+                    self._lost_ms[name] = self._shared.now_ms
+
+    def tick(self) -> None:
+        shared = self._shared
+        idle = (name for name, one in shared.stored.conditions.items() if one.state != "running")
+        self._idle_ms = {name: self._idle_ms.get(name, shared.now_ms) for name in idle}
+
+    def faults(self, status: Mapping[str, Any]) -> list[Fault]:
+        """Return the verdict on the whole cluster, given the rest of its status document."""
+        gate = self._gate.state()
+        return [
+            *broker_faults(status, {name: self._age_s(at_ms) for name, at_ms in self._lost_ms.items()}),
+            *start_faults(gate["waiting"], gate["missed"], self._age_s(self._gate.opened_ms)),
+            *faults_of(self._flows()),
+            *self.host_faults(),
+        ]
+
+    def _age_s(self, at_ms: int) -> float:
+        return (self._shared.now_ms - at_ms) / 1000
+
+    def _flows(self) -> Iterator[Flow]:
+        shared = self._shared
+        yield from (sink_flow(name, row) for name, row in self._sinks.answer()["sinks"].items())
+        for name, one in sorted(shared.stored.conditions.items()):
+            if one.kind == "shared":
+                continue  # it is part of a subscription, whose client gets the error
+            if name in self._idle_ms:
+                error = f"it is {one.state}" + (f" ({one.reason})" if one.reason else "")
+                yield Flow("condition", name, self._age_s(self._idle_ms[name]), error=error)
+            elif stalled_ms := sum(at.counters.get(STALLED_GAUGE + name, 0) for at in shared.records.values()):
+                yield Flow("condition", name, stalled_ms / 1000, error="its results are not accepted")
+        if self._uplink and shared.now_ms - self._uplink_heard_ms > SILENT_MS:
+            silent_s = self._age_s(self._uplink_heard_ms)
+            yield Flow("uplink", self._uplink[0].name, silent_s, error="its process does not report")
+        else:
+            yield from self._uplink

@@ -1,0 +1,199 @@
+"""Decides whether the system is healthy, for the status commands, the console and the alerts.
+
+The system is healthy while data reach their destinations. It is unhealthy when data have been lost recently, when
+waiting data have made no progress for STALL_S, or when something needs an operator. The verdict is a list of faults,
+which is empty if all is well.
+
+Liveness and readiness probes do not use the verdict, because restarting a broker does not repair a dead webhook.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Literal
+
+import msgspec
+
+from cluster.quantities import duration_text
+
+STALL_S = 60.0
+"""How long waiting data may make no progress."""
+CUT_S = 3600.0
+"""How long an uplink or link may be disconnected while nothing waits."""
+RECENT_S = 900.0
+"""How long a loss counts as recent."""
+OUTBOX_RECENT_S = 86_400.0
+"""The same for uplinks and links, which run unattended and are checked less often."""
+STALLED_GAUGE = "condition_stalled_ms:"
+"""Followed by a condition's name, the key under which a connection point reports how long its results have waited."""
+
+Kind = Literal["broker", "sink", "condition", "uplink", "link"]
+Cause = Literal["lost", "stalled", "problem"]
+
+_ADVICE: dict[Kind, tuple[str, str]] = {
+    "sink": (
+        "repair the destination or the sink's settings; `kittiwake sink test {name}` tries them",
+        "`kittiwake sink list` has the counts, and `kittiwake dead-letters list` what can be sent again",
+    ),
+    "condition": ("see `kittiwake condition list`, and look for a full disk or a blocking subscriber", ""),
+    "uplink": (
+        "check the network and the upstream broker; `kittiwake edge status` has the details",
+        "`kittiwake edge status` has the counts, and `kittiwake edge refused` what can be sent again",
+    ),
+    "link": (
+        "check the network and both brokers; `kittiwake link status` has the details",
+        "`kittiwake link status` has the counts, and `kittiwake link refused` what can be sent again",
+    ),
+}
+"""The next step for each kind of flow: when it does not deliver, and after a loss."""
+
+
+class Flow(msgspec.Struct, frozen=True):
+    """What the verdict needs to know about a sink, a condition, or one direction of an uplink or link."""
+
+    kind: Kind
+    name: str
+    stalled_s: float = 0.0
+    """How long data have waited without any being delivered or set aside. 0 if nothing waits."""
+    cut_s: float = 0.0
+    """How long an end has been disconnected, whether or not data wait."""
+    error: str = ""
+    """Why it makes no progress, if that is known."""
+    problems: Sequence[str] = ()
+    """What needs an operator, however briefly it has lasted."""
+    last_loss: str = ""
+    last_loss_s: float | None = None
+    """How long ago it last dropped data or set them aside, or None if it never has."""
+
+
+class Fault(msgspec.Struct, frozen=True):
+    """One reason why the system is unhealthy."""
+
+    kind: Kind
+    name: str
+    cause: Cause
+    text: str
+    advice: str
+    """The next step for the operator."""
+
+
+def faults_of(flows: Iterable[Flow], max_cut_s: float | None = None) -> list[Fault]:
+    """Return the verdict on some flows, which are healthy if the list is empty.
+
+    Args:
+        max_cut_s: The longest disconnection that the operator accepts, even while data wait.
+    """
+    return [fault for flow in flows for fault in _flow_faults(flow, max_cut_s)]
+
+
+def _flow_faults(flow: Flow, max_cut_s: float | None) -> Iterator[Fault]:
+    def fault(cause: Cause, text: str) -> Fault:
+        advice = _ADVICE[flow.kind][cause == "lost"].format(name=flow.name)
+        return Fault(flow.kind, flow.name, cause, f"{flow.kind} {flow.name}{text}", advice)
+
+    why = f": {flow.error}" if flow.error else ""
+    # `max_cut_s` excuses only a disconnection. It also limits the stall, because each reconnection resets `cut_s`.
+    stall_s = max(max_cut_s, STALL_S) if max_cut_s is not None and flow.cut_s else STALL_S
+    if flow.stalled_s >= stall_s:
+        yield fault("stalled", f" has made no progress for {duration_text(flow.stalled_s)}{why}")
+    elif flow.cut_s > (CUT_S if max_cut_s is None else max_cut_s):
+        yield fault("stalled", f" has been cut for {duration_text(flow.cut_s)}{why}")
+    for problem in flow.problems:
+        yield fault("problem", f": {problem}")
+    recent_s = OUTBOX_RECENT_S if flow.kind in ("uplink", "link") else RECENT_S
+    if flow.last_loss_s is not None and flow.last_loss_s < recent_s:
+        yield fault("lost", f" lost data {duration_text(flow.last_loss_s)} ago: {flow.last_loss}")
+
+
+def sink_flow(name: str, row: Mapping[str, Any]) -> Flow:
+    """Return the flow of a sink, given its row in the sink process's report."""
+    error, problems = row.get("error", ""), []
+    if row["state"] == "paused":  # it does not resume on its own
+        problems.append(f"{error}; `kittiwake sink reload` resumes it")
+    elif row["state"] == "failed" and not row.get("has_queue", True):
+        problems.append(f"it cannot subscribe, and misses what is published: {error}")
+    return Flow(
+        "sink",
+        name,
+        stalled_s=row.get("stalled_s", 0.0),
+        error=error,
+        problems=problems,
+        last_loss=f"dead letters {row.get('dead_letters', 0):,}, dropped {row.get('dropped', 0):,} in total",
+        last_loss_s=row.get("last_loss_s"),
+    )
+
+
+LOSSES = {
+    "dropped_quota": (
+        "the queue of a durable session overflowed",
+        "find the client in the console, and make it read faster or raise the limits in the section `durable`",
+    ),
+    "dead_letters": ("a notification became a dead letter", "`kittiwake dead-letters list` shows why"),
+    "output_lost": ("rows of the matched output were not written", "free space on the disk of output.path"),
+}
+"""The slices' counters of acknowledged data that were lost, each with its description and the next step.
+
+What a subscriber's own policy drops is not among them.
+"""
+_WAITS = {
+    "disk_full": ("THE DISK IS FULL, waiting for space", "free space on the disk of the data directory"),
+    "store_unavailable": ("THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL", "the log has the error"),
+    "output_storage_unavailable": (
+        "OBJECT STORAGE IS UNAVAILABLE, the matched output waits in the store",
+        "the log has the error",
+    ),
+}
+
+
+def broker_faults(status: Mapping[str, Any], losses_s: Mapping[str, float]) -> list[Fault]:
+    """Return the verdict on the broker's own processes.
+
+    Args:
+        status: The coordinator's status document.
+        losses_s: How long ago each counter of LOSSES last rose.
+    """
+    members = {f"{row['layer']} {row['slot']}": row for row in status.get("members", [])}
+    gauges = {"coordinator": status.get("coordinator", {})} | {
+        name: row.get("counters", {}) for name, row in members.items()
+    }
+    faults = []
+    details = "`kittiwake status -v` shows the processes"
+    if status["state"] != "serving":
+        faults.append(Fault("broker", "state", "problem", f"the cluster is {status['state']}", details))
+    if lost := [name for name, row in members.items() if row.get("state") == "lost"]:
+        faults.append(Fault("broker", "slices", "problem", f"no answer from {', '.join(lost)}", details))
+    for gauge, (text, advice) in _WAITS.items():
+        if waiting := [name for name, values in gauges.items() if values.get(gauge)]:
+            faults.append(Fault("broker", gauge, "problem", f"{text}: {', '.join(waiting)}", advice))
+    for counter, ago_s in losses_s.items():
+        if ago_s < RECENT_S:
+            text, advice = LOSSES[counter]
+            faults.append(Fault("broker", counter, "lost", f"{text} {duration_text(ago_s)} ago", advice))
+    return faults
+
+
+def start_faults(waiting: Sequence[str], missed: Sequence[str], opened_s: float) -> list[Fault]:
+    """Return the verdict on a cluster's start, given the receivers that it waits for, or gave up `opened_s` ago."""
+    advice = "`kittiwake sink list`, `kittiwake condition list` or the log has the reason"
+    if waiting:
+        return [Fault("broker", "start", "problem", f"publishers wait for {', '.join(waiting)} to subscribe", advice)]
+    if missed and opened_s < RECENT_S:
+        text = f"publishers were admitted {duration_text(opened_s)} ago, before {', '.join(missed)} could receive"
+        return [Fault("broker", "start", "lost", text, advice)]
+    return []
+
+
+def damage_faults(files: Iterable[object]) -> list[Fault]:
+    """Return the verdict on the damaged files that a start has moved aside."""
+    advice = "check the storage, and delete that file to clear this report"
+    return [Fault("broker", "storage", "lost", f"{one} was damaged, and its data are lost", advice) for one in files]
+
+
+def faults_in(status: Mapping[str, Any]) -> list[Fault]:
+    """Return the verdict in a status document. For an older cluster, which has none, it covers only the broker."""
+    return msgspec.convert(status["health"], list[Fault]) if "health" in status else broker_faults(status, {})
+
+
+def verdict_lines(faults: Sequence[Fault]) -> list[str]:
+    """Describe a verdict for a terminal."""
+    return [line for one in faults for line in (f"UNHEALTHY: {one.text}", f"  next: {one.advice}")] or ["healthy"]

@@ -1,0 +1,110 @@
+"""Requests the retained values again when an end has lost them, and skips those that have already crossed.
+
+    what has lost its state   how it shows
+    the outbox                it is new, or the source's session is ahead of it (`source.py`)
+    a Kittiwake destination   it has another `state_id`, or has lost the session of the opposite direction
+    an MQTT destination       it has lost the link's session
+
+The need is stored until the source has confirmed the request, so a crash in between loses nothing. The outbox also has
+a fingerprint of the last value that it has taken under each key. An unchanged value is therefore no new reading, until
+the destination's loss deletes the fingerprints.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+
+import msgspec
+
+from cluster.mqtt.publishing import retained_key
+from cluster.uplink.ends import Arrival, Destination, Source
+from cluster.uplink.forms import TOPIC, Route
+from cluster.uplink.reading import Reading
+from cluster.uplink.store import TAKEN_PREFIX, Numbered, Store, decode_entry
+from cluster.wire.frames import UNTIL_UNPUBLISHED
+
+_RECORD = "destination"
+_LIVE = "live "
+"""Marks the fingerprint of a message that has crossed without being retained. Alone, it marks a withdrawn key."""
+_LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000
+
+
+class RetainedValues:
+    """Follows what the destination retains. `follow` and `readings` need a transaction."""
+
+    def __init__(self, store: Store, route: Route, source: Source, destination: Destination) -> None:
+        self._store, self._route, self._source, self._destination = store, route, source, destination
+        saved = store.load(_RECORD)
+        self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])
+        """The destination's id, or "" before the first login, and whether the source must deliver the values again."""
+        self._known, source.owes_retained = self._record = self._saved or ("", store.load("state") is None)
+        self._is_lost = False
+        self._new_id = ""
+        """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
+
+    def lose(self, state_id: str) -> None:
+        """Record that the destination, which now has this id or an unknown one, has lost its retained values."""
+        is_rebuilt = bool(state_id) and (state_id != self._known or state_id == self._new_id)  # which `follow` handles
+        self._is_lost, self._new_id = self._is_lost or not is_rebuilt, ""
+
+    def follow(self, numbered: Sequence[Numbered]) -> None:
+        """Notice a loss at the destination. The values that the outbox still has to send are not requested again."""
+        destination = self._destination
+        peer = (destination.state_id or "mqtt") if destination.is_open else self._known
+        if self._known and (peer != self._known or destination.has_lost_session):
+            self._is_lost, self._new_id = True, peer
+        if self._is_lost:
+            # Otherwise a value that breaks the connection would return for ever if each break ends the session.
+            unanswered = (one for one in numbered if one.sequence > destination.acknowledged)
+            self._store.delete_fingerprints({decode_entry(one.entry).reading.key for one in unanswered})
+        self._record = peer, self._is_lost or self._source.owes_retained
+        if self._record != self._saved:
+            self._store.save(_RECORD, msgspec.msgpack.encode(self._record))
+
+    def committed(self) -> None:
+        """Act on `follow`, whose transaction is on disk."""
+        self._saved, self._known = self._record, self._record[0]
+        if self._is_lost:
+            self._source.request_retained()
+        self._is_lost = self._destination.has_lost_session = False
+
+    def readings(self, running_us: int) -> Iterator[Reading]:
+        """Yield those of the source's arrivals that are to be stored."""
+        incoming, hides_retained = self._route.incoming, self._source.hides_retained
+        for arrival in self._source.arrivals:
+            reading = incoming(arrival)
+            if reading and (not (reading.key or hides_retained) or self._is_new(arrival, reading, running_us)):
+                yield reading
+
+    def _is_new(self, arrival: Arrival, reading: Reading, running_us: int) -> bool:
+        own_key = reading.key or retained_key(reading.attributes[TOPIC])
+        former = self._store.retained(key := TAKEN_PREFIX + own_key)
+        is_live = former is None or former.startswith(_LIVE)
+        if not (reading.key or is_live) and reading.content is not None and not reading.content.payload:
+            # This is all that MQTT 3.1.1 shows of a withdrawal. If it was none, the next replay restores the value.
+            reading.key = own_key
+        if reading.is_withdrawal:
+            # A removal notice may be overtaken by the key's next value, which must stay, or by the same withdrawal in
+            # another form. Without a fingerprint, as after an upgrade, it withdraws whatever has crossed.
+            if reading.is_notice and reading.sequence and former and not former.startswith(self._identity(reading)):
+                return False
+            self._store.set_retained(key, _LIVE, running_us + _WITHDRAWN_US)
+            return True
+        # A restored broker may give a number out again, but hardly in the same microsecond.
+        fingerprint = f"{self._identity(reading)} {reading.time_us if reading.sequence else ''}"
+        if reading.key:
+            until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
+            is_known = former in (fingerprint, _LIVE + fingerprint)
+            if is_known and (arrival.is_replay or reading.sequence):
+                return False
+            self._store.set_retained(key, fingerprint, until_us)
+        elif is_live:  # otherwise the next replay must replace the retained value
+            self._store.set_retained(key, _LIVE + fingerprint, running_us + _LIVE_US)
+        return True
+
+    def _identity(self, reading: Reading) -> str:
+        """Identify a publication by its number, or an MQTT broker's message, which has none, by its payload."""
+        payload = b"" if reading.sequence or reading.content is None else reading.content.payload
+        identity = reading.publisher, reading.instance, reading.sequence, self._route.prefix, self._route.removed_prefix
+        return blake2b(repr(identity).encode() + payload, digest_size=12).hexdigest()

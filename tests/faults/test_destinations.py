@@ -1,0 +1,196 @@
+"""The rows of the fault table for sinks and NGSI notifications. PostgreSQL is real, and Kafka is a stand-in."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import re
+import time
+from functools import partial
+
+import pytest
+from aiohttp import web
+from confluent_kafka import KafkaError
+from msgspec.structs import asdict
+from yarl import URL
+
+from actors.ngsi import queue
+from actors.sinks import kafka, postgres
+from actors.sinks.consumer import Consumer
+from cluster.health import sink_flow
+from tests.edge_broker import edge_broker
+from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, GUILTY, Row, check_cell
+from tests.ngsi.serving import ngsi_api
+from tests.unit.actors.sinks.harness import FAST_RETRY_S, Receiver, letters, publish, query, running
+from tests.unit.actors.sinks.kafka_stand_in import producer_class
+
+TIMEOUT_S, SLOW_S = 0.5, 0.01
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:apprise")
+
+
+def timeout_s(script):
+    return TIMEOUT_S if script.fault == "hanging" else 30
+
+
+def small_broker(directory, script, **sections):
+    return edge_broker(directory, durable={"queue_messages": script.queue_limit}, **sections)
+
+
+@contextlib.asynccontextmanager
+async def sink_row(directory, script, stored=None, **destination):
+    sinks = {"a": {"filter": "exists n", **destination}}
+    async with small_broker(directory, script, sinks=sinks) as broker, running(broker, "a") as sink:
+        yield Row(
+            lambda numbers: publish(broker, [{"n": n, "odd": n % 2} for n in numbers]),
+            stored or (lambda: script.stored),
+            lambda: [one["attributes"]["n"] for one in letters(broker)],
+            lambda: sink.progress.dropped,
+            lambda: sink_flow("a", sink.report()),
+            is_exactly_once="postgres" in destination,
+        )
+
+
+def http_server(script, number_of):
+    async def respond(request):
+        if request.body:
+            reaction = script.receive([number_of(json.loads(request.body))])
+        else:
+            reaction = "down" if script.is_down else "accept"
+        await asyncio.sleep({"slow": SLOW_S, "hang": 3600}.get(reaction, 0))
+        if reaction in ("down", "break", "forget"):  # a port forwarder without its server also only closes
+            request.transport.abort()
+        return web.Response(status=422 if reaction == "refuse" else 200)
+
+    return Receiver(respond)
+
+
+@contextlib.asynccontextmanager
+async def webhook_row(directory, request, script):
+    async with http_server(script, lambda body: body["attributes"]["n"]) as server:
+        settings = {"url": server.url, "timeout_s": timeout_s(script)}
+        async with sink_row(directory, script, webhook=settings) as row:
+            yield row
+
+
+@contextlib.asynccontextmanager
+async def apprise_row(directory, request, script):
+    async with http_server(script, lambda body: int(body["message"])) as server:
+        settings = {"url": f"json://127.0.0.1:{server.port}/?rto={timeout_s(script)}", "text": "{n}"}
+        if script.fault == "breaking_on_one":  # Apprise reports it like an outage, so only the time limit ends it
+            settings["give_up_s"] = 0.2
+        async with sink_row(directory, script, apprise=settings) as row:
+            yield row
+
+
+@contextlib.asynccontextmanager
+async def ngsi_row(directory, request, script):
+    request.getfixturevalue("monkeypatch").setattr(queue, "Consumer", partial(Consumer, retry_s=FAST_RETRY_S))
+    async with (
+        http_server(script, lambda body: body["data"][0]["n"]) as server,
+        small_broker(directory, script) as broker,
+        ngsi_api(broker.config) as api,
+    ):
+        await api.subscribe(None, notification={"http": {"url": server.url, "timeout": int(timeout_s(script) * 1000)}})
+        (own,) = api.server.subscriptions._queues.values()
+
+        def update(numbers):
+            entities = [{"id": f"R{n}", "n": n} for n in numbers]
+            return api.ok("POST /v2/op/update?options=keyValues", {"actionType": "append", "entities": entities})
+
+        def flow():
+            last_loss_s = 0 if own.lost else None
+            return sink_flow("ngsi", asdict(own._progress) | {"last_loss_s": last_loss_s})
+
+        def dead_letters():
+            return [int(re.search(r"R(\d+)", one["attributes"]["id"])[1]) for one in letters(broker)]
+
+        yield Row(update, lambda: script.stored, dead_letters, lambda: own.lost - own._progress.dead_letters, flow)
+
+
+@contextlib.asynccontextmanager
+async def kafka_row(directory, request, script):
+    def respond(numbers):
+        reaction = script.receive(numbers)
+        time.sleep({"slow": SLOW_S, "hang": TIMEOUT_S}.get(reaction, 0))
+        if reaction == "refuse" and script.fault == "refusing_batches":
+            return KafkaError.MSG_SIZE_TOO_LARGE
+        if reaction == "refuse":
+            return KafkaError._INVALID_DIFFERENT_RECORD if len(numbers) > 1 else KafkaError.INVALID_RECORD
+        return None if reaction in ("accept", "slow") else KafkaError._MSG_TIMED_OUT
+
+    request.getfixturevalue("monkeypatch").setattr(kafka, "Producer", producer_class(respond))
+    settings = {"servers": "127.0.0.1:1", "topic": "t", "key": "{odd}"}
+    async with sink_row(directory, script, kafka=settings) as row:
+        yield row
+
+
+TRIGGERS = {
+    "slow": f"PERFORM pg_sleep({SLOW_S})",
+    "refusing_one": f"IF {GUILTY} IN (TABLE numbers) THEN RAISE 'refused'; END IF",
+    "refusing_several": f"IF ARRAY(TABLE numbers) && '{set(DEAD['refusing_several'])}' THEN RAISE 'refused'; END IF",
+    "refusing_batches": f"IF (SELECT count(*) FROM added) > {BATCH_MAX} THEN RAISE 'too many'; END IF",
+    "breaking_on_one": f"IF {GUILTY} IN (TABLE numbers) THEN PERFORM pg_terminate_backend(pg_backend_pid()); END IF",
+}
+
+
+@contextlib.asynccontextmanager
+async def postgres_row(directory, request, script):
+    url = request.getfixturevalue("store_url")
+    request.getfixturevalue("monkeypatch").setattr(postgres, "WRITE_S", timeout_s(script))
+    body = TRIGGERS.get(script.fault, "NULL").replace("TABLE numbers", "SELECT n FROM added")
+    query(
+        url,
+        f"""CREATE TABLE r (time timestamptz, publisher text, sequence bigint, n bigint, attributes jsonb);
+        CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$;
+        CREATE TRIGGER t AFTER INSERT ON r REFERENCING NEW TABLE AS added EXECUTE FUNCTION f()""",
+    )
+
+    async def forward(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while (data := await reader.read(1 << 16)) and not script.is_down:
+                if not script.is_healed and script.fault == "not_answering" and b"COMMIT\0" in data and is_reply(data):
+                    script.is_healed = True
+                    return
+                if script.is_healed or script.fault != "hanging" or b"COPY" not in data:
+                    writer.write(data)
+
+    def is_reply(data):
+        return data.startswith(b"C")
+
+    async def serve(reader, writer):
+        server_reader, server_writer = await asyncio.open_connection("127.0.0.1", URL(url).port)
+        await asyncio.gather(forward(reader, server_writer), forward(server_reader, writer))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as proxy:
+        through = str(URL(url).with_port(proxy.sockets[0].getsockname()[1]))
+        settings = {"url": through, "table": "r", "columns": {"n": "bigint"}}
+        stored = lambda: [n for (n,) in query(url, "SELECT n FROM r")]  # noqa: E731
+        async with sink_row(directory, script, stored, postgres=settings) as row:
+            yield row
+
+
+ROWS = {"webhook": webhook_row, "apprise": apprise_row, "ngsi": ngsi_row, "kafka": kafka_row, "postgres": postgres_row}
+HIDDEN = {("kafka", "breaking_on_one")}
+"""librdkafka owns its connections, and reports a broken one like any outage. This cell would repeat "down"."""
+QUICK = {
+    ("webhook", "overflowing"),
+    ("webhook", "breaking_on_one"),
+    ("kafka", "refusing_several"),
+    ("postgres", "not_answering"),
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "fault"),
+    [
+        pytest.param(kind, fault, marks=() if (kind, fault) in QUICK else pytest.mark.slow)
+        for kind in ROWS
+        for fault in FAULTS
+        if (kind, fault) not in HIDDEN
+    ],
+)
+def test_every_reading_is_accounted_for(kind, fault, tmp_path, request):
+    if kind == "postgres":
+        request.getfixturevalue("store_url")
+    asyncio.run(check_cell(partial(ROWS[kind], tmp_path, request), fault))

@@ -1,0 +1,24 @@
+rule_files: [../../configs/rules/recording.yml, ../../configs/rules/alerts.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: a sink stalls and then loses data, a recovery passes, and a problem lasts
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_health_faults{kind="broker", name="state", cause="problem"}', values: '0 1 stale'}
+      - {series: 'kittiwake_health_faults{kind="sink", name="chat", cause="stalled"}', values: '_x5 1x3 stale'}
+      - {series: 'kittiwake_health_faults{kind="sink", name="chat", cause="lost"}', values: '_x10 1x3 stale'}
+      - {series: 'kittiwake_health_faults{kind="sink", name="chat", cause="problem"}', values: '_x15 1x4 stale'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 1m, exp_samples: []}
+      - expr: 'count by (alertname, name) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="KittiwakeNotDelivering", name="chat"}', value: 1}]
+      - expr: 'count by (alertname, name) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="KittiwakeDataLost", name="chat"}', value: 1}]
+      - expr: 'count by (alertname, name) (ALERTS{alertstate="firing"})'
+        eval_time: 18m
+        exp_samples: [{labels: '{alertname="KittiwakeNeedsAttention", name="chat"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 25m, exp_samples: []}
