@@ -128,6 +128,7 @@ class Commands(click.Group):
 
             near = [ALSO_CALLED[name]] if name in ALSO_CALLED else difflib.get_close_matches(name, names, 1)
             ctx.fail(f"No such command {name!r}." + (f" Did you mean `kittiwake {near[0]}`?" if near else ""))
+        ctx.invoked_subcommand = name  # for the error message, if importing the command fails
         return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:

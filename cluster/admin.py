@@ -223,7 +223,9 @@ class Admin:
             A dict with the number of `unread` payloads, the number of single `skipped_values`, the unreachable
                 (`missing`) connection points, and `samples` for the latest topics. A sample has `topic`, `client_id`,
                 `count`, `bytes`, the start of the payload as text (`sample`), the `problem`, and the entry for
-                `mqtt.payloads` that would read the payload (`setting`), or None.
+                `mqtt.payloads` that would read the payload (`setting`), or None. `incomplete` lists the latest topics
+                with skipped values or with several readings that were not split, each with `topic`, `client_id`,
+                `count` and `problem`.
         """
         return await self._request("payloads", {})
 

@@ -67,7 +67,9 @@ class Lines:
         except yaml.MarkedYAMLError as error:
             mark = error.problem_mark or error.context_mark
             where = source if mark is None else f"{source}:{mark.line + 1}"
-            raise ConfigError(f"{where}: not YAML: {error.problem or error.context}") from error
+            raise ConfigError(
+                f"{where}: not YAML: {error.problem or error.context}{_quoting_hint(text, mark)}"
+            ) from error
         except (yaml.YAMLError, UnicodeDecodeError, RecursionError) as error:
             raise ConfigError(f"{source}: not YAML: {error}") from error
         except ValueError as error:  # for example, an invalid date
@@ -161,6 +163,13 @@ class Lines:
         if not isinstance(found, str | None):
             self.texts[path] = text
         return found
+
+
+def _quoting_hint(text: bytes, mark: yaml.Mark | None) -> str:
+    """Suggest quotes if the value in the faulty line begins with, or contains, a sign that has a meaning in YAML."""
+    line = "".join([] if mark is None else decoded_yaml(text).split("\n")[mark.line : mark.line + 1])
+    found = re.fullmatch(r"[\s-]*([\w.-]+): +([*&!%@`]\S*.*|\{[^:]*\}.+|\w.*: .*)", line.rstrip())
+    return "" if found is None else f"; if the value is text, quote it: {found[1]}: '...'"
 
 
 def decoded_yaml(text: bytes) -> str:

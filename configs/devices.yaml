@@ -6,9 +6,11 @@ mqtt:
     - preset: the-things-stack
     - preset: chirpstack
     - preset: zigbee2mqtt
-    - {preset: tasmota, timezone: UTC}  # Tasmota sends local time without a zone
+    - {preset: tasmota, timezone: UTC}  # Tasmota sends local time without a zone; its default is Etc/GMT-1
     - preset: owntracks
     - preset: sensor.community
-    - preset: fiware
+    - {preset: fiware, split: true}  # one publication for each reading of a message
     - preset: shelly
+    - {topic: "senml/#", split: true}
+    - {topic: "spBv1.0/#", split: true}  # history has `historical == true`
   # devices: sensors.csv  # positions of fixed sensors, in the columns station, lat and lon

@@ -25,7 +25,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 FLOORS = (
     ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts", "files"),
     ("wire", "yaml_lines", "past", "failure_policy", "health"),
-    ("language",),
+    ("language", "reading_time"),
     ("folding",),
     ("conditions", "payloads", "interest"),
     ("view", "index", "metrics", "config", "client", "admin", "mqtt"),

@@ -26,7 +26,7 @@ from actors.commands.analyse_options import (
     reading_options,
     subscriptions_in,
 )
-from actors.commands.failures import CommandFailure, Interrupted
+from actors.commands.failures import CommandFailure, Interrupted, missing_extra
 from actors.commands.options import plural
 
 if TYPE_CHECKING:
@@ -448,11 +448,7 @@ def check_analytics() -> None:
     try:
         from cluster.spark import find_java
     except ModuleNotFoundError as error:
-        from cluster.errors import install_hint
-
-        raise CommandFailure(
-            f"this needs the analytics, and {error.name} is not installed: {install_hint('analytics')}"
-        ) from error
+        raise CommandFailure(missing_extra("this", "analytics", error.name)) from error
     find_java()
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
-from actors.commands.choosing import given_config
+from actors.commands.choosing import configured_url, given_config
 from actors.commands.failures import Interrupted
 from actors.commands.operations import grid_words, has_copies
 from actors.commands.options import config_option, plural
@@ -118,10 +118,11 @@ def up(config_path: str | None, port: int | None, directory: str | None, fresh: 
         )
     site = _site(config, path)
     file = started_file(site, path)
+    list_as_starting(config)
     try:
         with ignoring_hangups():
             if config.is_detached:
-                run(lambda signals: _up_detached(config, signals, fresh, detach, file))
+                run(lambda signals: _up_detached(site, signals, fresh, detach, file))
             elif detach:
                 raise click.UsageError("--detach requires store.url and ray.address in the configuration")
             else:
@@ -147,6 +148,14 @@ def started_file(site: Site, path: str | None) -> ConfigFile:
     if path is not None and read_yaml(path) is None:
         report(f"{path} is empty, so the cluster has the default settings")
     return replace(describe_file(path), has_uplink=site.settings.upstream is not None)
+
+
+def list_as_starting(config: Config) -> None:
+    """Let other commands find this command's cluster before it serves."""
+    from actors.startup.starting import listed_as_starting
+
+    if not config.is_detached:  # its launcher is not the process that serves
+        click.get_current_context().with_resource(listed_as_starting(config.name, configured_url(config)))
 
 
 def placed(config: Config, path: str | None, port: int | None, directory: str | None) -> Config:
@@ -209,6 +218,7 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 
 
 async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
+    from actors.commands.config_warnings import start_warnings
     from actors.launch import launch
     from actors.reloading import reloading
     from actors.sinks.supervisor import starting_sinks
@@ -230,6 +240,8 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         page = await stack.enter_async_context(web_child(config, report))
         await wait_for_sinks()
         await stack.enter_async_context(reloading(config, file, report, None if page is None else page.update))
+        for warning in await start_warnings(site):
+            report(warning)
         place = short_path(config.directory) if config.store.url is None else "the store"
         _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
@@ -240,19 +252,22 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         await _watch(config, broker)
 
 
-async def _up_detached(config: Config, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile) -> None:
+async def _up_detached(site: Site, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile) -> None:
+    from actors.commands.config_warnings import start_warnings
     from actors.detached import start_or_attach
     from actors.reloading import reloading
     from actors.web.addresses import address_lines
     from actors.web.listening import check_files
 
-    begun_s = time.monotonic()
+    config, begun_s = site.config, time.monotonic()
     if config.web.enabled:
         check_files(config)
     broker = await start_or_attach(config, fresh=fresh, say=report)
     signals.arm()
     _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
     status = await _settled_status(config, broker)
+    for warning in await start_warnings(site):
+        report(warning)
     url = status["environment"].get("web", {}).get("url")
     addresses = [] if url is None else address_lines(config, url, keep_key=True)
     for line in (

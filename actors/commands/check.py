@@ -16,7 +16,7 @@ from actors.commands.options import plural
 from actors.commands.table_options import show_form, table_options
 from actors.commands.troubles import show_troubles
 from cluster.errors import FilterError, RejectedError
-from cluster.folding.hints import never_true
+from cluster.folding.hints import subscription_hints
 from cluster.folding.needs import fit_with_rule
 from cluster.folding.subscription import read_subscription
 from cluster.language import Filter
@@ -48,6 +48,7 @@ from cluster.timestamps import ORDERS, Order
     help="For a rule without `at`: the attribute of PATH that holds the time at which a reading counts as published.",
 )
 @click.option("--dates", type=click.Choice(ORDERS), help="Order of day and month in ambiguous dates.")
+@click.option("--config", "config_path", metavar="FILE", help="Warn about conditions that this configuration lacks.")
 @context_option
 @table_options
 @click.pass_context
@@ -59,6 +60,7 @@ def check(
     format: str | None,
     time_attribute: str,
     dates: Order | None,
+    config_path: str | None,
     context: Context,
     table: TableOptions,
 ) -> None:
@@ -66,6 +68,7 @@ def check(
 
     Prints the filter's canonical form, its normal form (the filter matches if any one line is true), its cost, and the
     rule after `then`, if any. If nothing in PATH matches, the attributes that are missing or hold text are listed.
+    Parts that can never work, such as an alarm that cannot end, get a warning on stderr.
 
     A rule runs on the times recorded in PATH. Its results are printed as JSON lines, followed by the number of readings
     that the rule skipped for each reason. Periods that are open at the end of PATH are reported too.
@@ -90,8 +93,8 @@ def check(
     click.echo(f"cost:    {parsed.cost}")
     if rule is not None:
         click.echo(f"rule:    {rule.text}")
-        if hint := never_true(rule):
-            click.echo(f"warning: {hint}", err=True)
+    for hint in subscription_hints(filter, None if config_path is None else _conditions_in(config_path)):
+        click.echo(f"warning: {hint}", err=True)
     if narrow is not None and rule is not None:
         raise CommandFailure("--covers compares filters, and FILTER has a rule")
     is_covered = narrow is None or _show_covering(parsed, narrow, context)
@@ -116,6 +119,12 @@ def check(
         times = None if rule.at is not None else recorded_times(accepted, time_attribute, dates)
         has_failed |= not try_rule(parsed, rule, accepted, times, context)
     ctx.exit(1 if has_failed else 0)
+
+
+def _conditions_in(config_path: str) -> list[str]:
+    from cluster.config import load_config  # needs PyYAML, which a client may lack
+
+    return list(load_config(config_path, guarded=False).conditions)
 
 
 def _show_covering(wide: Filter, text: str, context: Context) -> bool:

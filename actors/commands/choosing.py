@@ -15,6 +15,7 @@ import click
 
 from actors.startup.addresses import client_addresses
 from actors.startup.run_files import Running, running, running_at
+from actors.startup.starting import starting
 from cluster.client.address import DEFAULT_URL, has_tls, join_url, parse_address, parse_url
 from cluster.config import Config, load_config
 from cluster.errors import ConfigError, KittiwakeError
@@ -71,11 +72,11 @@ def chosen_url() -> str:
         if config.is_detached:
             return _detached_url(config)
         one = running_in(config.directory, running())
-        return _configured_url(config) if one is None else _url_of(one)
+        return configured_url(config) if one is None else _url_of(one)
     found = running()
     one = choose(found, "--url URL", _default_address, _default_directory)
     if one is None:
-        return DEFAULT_URL
+        return next((one.url for one in starting()), DEFAULT_URL)
     _name_others(one, [f"--url {_url_of(other)}" for other in found if other is not one])
     url = _detached_url(one.config) if one.config.is_detached else _url_of(one)
     if not _default_address(one):
@@ -188,7 +189,7 @@ def _from_here(host: str, port: int) -> tuple[str, int]:
 
 def _url_of(one: Running) -> str:
     if not one.run.endpoints:
-        return _configured_url(one.config)
+        return configured_url(one.config)
     return join_url(_addresses_of(one), tls=has_tls(one.run.endpoints[0]))
 
 
@@ -199,7 +200,7 @@ def _detached_url(config: Config) -> str:
     from actors.commands.admin_client import read_status
 
     if config.client_port.advertise is not None:
-        return _configured_url(config)
+        return configured_url(config)
     status = asyncio.run(read_status(config))
     addresses = [_from_here(*parse_address(address)) for address in client_addresses(config, status)]
     if not addresses:
@@ -207,7 +208,8 @@ def _detached_url(config: Config) -> str:
     return join_url(addresses, tls=config.client_port.tls is not None)
 
 
-def _configured_url(config: Config) -> str:
+def configured_url(config: Config) -> str:
+    """Return the address at which a cluster with this configuration accepts clients."""
     port = config.client_port
     if port.advertise is not None:
         return join_url([parse_address(port.advertise)], tls=port.tls is not None)

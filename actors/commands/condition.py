@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -15,6 +16,7 @@ from actors.commands.operations import table
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from cluster.errors import KittiwakeError
+from cluster.folding.hints import subscription_hints
 
 if TYPE_CHECKING:
     from cluster.admin import Admin
@@ -58,6 +60,11 @@ def define(name: str, filter: str, sources: tuple[str, ...], replace: bool, conf
     kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
     """
     found = _ask(config_path, lambda admin: admin.define(name, filter, of=sources, replace=replace))
+    known = None
+    with contextlib.suppress(KittiwakeError):  # the condition is defined, so the command must not fail any more
+        known = [one["name"] for one in _ask(config_path, lambda admin: admin.conditions())]
+    for hint in subscription_hints(filter, known):
+        click.echo(f"warning: {hint}", err=True)
     click.echo(f"{name} runs at connection point {found['connection_point']}")
     click.echo(f"its results: kittiwake sub \"condition == '{name}'\"")
 

@@ -15,6 +15,7 @@ from actors.commands.options import cluster_option, plural
 from actors.commands.running import run
 from cluster.config import Config
 from cluster.config.sinks import sink_of
+from cluster.wire.content import take_content
 from cluster.wire.dead_letters import Letter, pending_letters
 
 REQUEST_BYTES = 256 << 10
@@ -39,7 +40,23 @@ def dead_letters() -> None:
 
 def print_letters(config_path: str | None, slot: int | None = None, client: str | None = None) -> None:
     for line in _letters(chosen_config(config_path), slot, client):
-        click.echo(line)
+        click.echo(_readable(line))
+
+
+def _readable(line: bytes) -> bytes:
+    """Replace the attributes in which a letter stores an MQTT payload by `payload`, or `payload_base64`."""
+    try:
+        letter = msgspec.json.decode(line)
+        content = take_content(letter["attributes"])
+    except (msgspec.DecodeError, LookupError, TypeError, AttributeError):
+        return line
+    if content is None:
+        return line
+    try:
+        letter["payload"] = content.payload.decode()
+    except UnicodeDecodeError:
+        letter["payload_base64"] = content.payload
+    return msgspec.json.encode(letter)
 
 
 def _letters(config: Config, slot: int | None, client: str | None) -> Iterator[bytes]:
@@ -64,7 +81,7 @@ def _letters(config: Config, slot: int | None, client: str | None) -> Iterator[b
 def list_letters(client: str | None, config_path: str | None) -> None:
     """Print the dead letters that have not been resent, as JSON lines. The cluster need not be running.
 
-    CLIENT is a client id or the name of a sink.
+    CLIENT is a client id or the name of a sink. An MQTT message has its `payload` too, or `payload_base64`.
 
     \b
     kittiwake dead-letters list chat

@@ -20,7 +20,7 @@ from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.logs import Info, announce, logging_to_stderr, report
-from actors.startup.run_files import running
+from actors.startup.run_files import listed_directories, running
 from cluster.config import Config, load_config
 from cluster.health import faults_of, verdict_lines
 from cluster.uplink.settings import BrokerSettings
@@ -100,7 +100,7 @@ def run_edge(
 
     When clients can connect, the broker's URL is printed to stdout.
     """
-    from actors.commands.broker import placed, started_file
+    from actors.commands.broker import list_as_starting, placed, started_file
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
     from actors.reloading import ignoring_hangups
@@ -116,6 +116,7 @@ def run_edge(
             raise click.UsageError("--user, --password-file and --ca need --upstream")
         settings = replace(settings, upstream=replace(settings.upstream or BrokerSettings(""), **given))
     site = Site(config, settings if prefix is None else replace(settings, prefix=prefix), path)
+    list_as_starting(config)
     try:
         with ignoring_hangups():
             run(lambda _: _serve(site, fresh, started_file(site, path)), fast=True)
@@ -125,6 +126,7 @@ def run_edge(
 
 async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.broker import access_warnings, short_path
+    from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
     from actors.reloading import reloading
@@ -139,6 +141,8 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
         await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
         await stack.enter_async_context(reloading(config, file, report))
+        for warning in await start_warnings(site):
+            report(warning)
         gc.freeze()  # full collections would otherwise scan all modules, and pause every layer at once
         gc.set_threshold(YOUNG_OBJECTS, 100, 20)
         for endpoint in broker.endpoints:
@@ -150,10 +154,13 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
 
 
 def _uplink_directory(config_path: str | None) -> Path:
-    """Return the chosen cluster's data directory. By default, prefer the only running broker that has an uplink."""
+    """Return the chosen cluster's data directory. By default, prefer the only broker that has an uplink.
+
+    One that was killed counts if no broker runs, so that the error is about that one.
+    """
     from actors.edge.control import SOCKET_FILE
 
-    found = [] if given_config(config_path) else [one.config.directory for one in running()]
+    found = [] if given_config(config_path) else [one.config.directory for one in running()] or listed_directories()
     edges = [directory for directory in found if (directory / SOCKET_FILE).exists()]
     return edges[0] if len(edges) == 1 else chosen_config(config_path).directory
 
@@ -219,6 +226,7 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     kittiwake edge check edge.yaml '{"kind": "air", "no2": 41.5, "name": "Ana"}'
     kittiwake edge check edge.yaml 2349 --topic home/meter/power
     """
+    from actors.commands.config_warnings import config_warnings
     from actors.edge.control import reading_document
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
@@ -231,12 +239,14 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     privacy = site.rules.compiled(site.privacy_compiler(b""))
     if privacy is None or site.rules.problems():
         raise CommandFailure(site.rules.error or "\n".join(site.rules.problems()))
+    for warning in config_warnings(site):
+        click.echo(f"warning: {warning}", err=True)
     if reading is None:
         click.echo(f"{file} is valid")
         return
     route = Route(site.settings.prefix, stamp=gateway_stamp)
-    for line in filter(bytes.strip, sys.stdin.buffer) if reading == "-" else [reading.encode(errors="surrogateescape")]:
-        raw = _reading(site.config, line.rstrip(b"\r\n"), topic)
+    lines = filter(bytes.strip, sys.stdin.buffer) if reading == "-" else [reading.encode(errors="surrogateescape")]
+    for raw in (one for line in lines for one in _readings(site.config, line.rstrip(b"\r\n"), topic)):
         names, now_us = list(raw.attributes), raw.time_us
         outcome = route.outgoing(raw, privacy, now_us)
         assert outcome is not None, "a reading without an expiry has expired"
@@ -249,22 +259,27 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
         click.echo(msgspec.json.encode(document))
 
 
-def _reading(config: Config, text: bytes, topic: str | None) -> Reading:
-    """Return the reading that the broker would make of a JSON object, or of an MQTT message with this topic."""
+def _readings(config: Config, text: bytes, topic: str | None) -> list[Reading]:
+    """Return the readings that the broker would make of a JSON object, or of an MQTT message with this topic."""
     from cluster.connection_point.mqtt.payload_rules import payload_reader
     from cluster.language.normal import Value
     from cluster.mqtt.topics import is_topic
     from cluster.readings.devices import with_devices
     from cluster.uplink.reading import Reading
     from cluster.wire.content import Content
+    from cluster.wire.split import reading_payload
 
     now_us = time.time_ns() // 1000
     if topic is not None:
         if not is_topic(topic):
             raise click.BadParameter(f"{topic!r} is not a topic name", param_hint="--topic")
-        attributes = payload_reader(with_devices(config)).attributes(topic, text)
-        return Reading(attributes, Content(payload=text), time_us=now_us)
+        reader = payload_reader(with_devices(config))
+        found = reader.readings(topic, text)
+        return [
+            Reading(one, Content(payload=reading_payload(one) if len(found) > 1 else text), time_us=now_us)
+            for one in found
+        ]
     try:
-        return Reading(msgspec.json.decode(text, type=dict[str, Value]), time_us=now_us)
+        return [Reading(msgspec.json.decode(text, type=dict[str, Value]), time_us=now_us)]
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CommandFailure(f"the reading is not a flat JSON object ({error}); --topic reads any payload") from None

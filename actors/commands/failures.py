@@ -47,11 +47,7 @@ def friendly(ctx: click.Context) -> Iterator[None]:
     except FilterError as error:
         raise CommandFailure(str(error)) from error
     except ConnectionLostError as error:
-        hint = (
-            "; is a cluster running there? `kittiwake up` starts one"
-            if error.code in ("connection", "unreachable")
-            else ""
-        )
+        hint = _unreachable_hint() if error.code in ("connection", "unreachable") else ""
         raise CommandFailure(f"{error}{hint}") from error
     except KittiwakeError as error:
         raise CommandFailure(str(error)) from error
@@ -61,9 +57,7 @@ def friendly(ctx: click.Context) -> Iterator[None]:
             raise
         if ctx.invoked_subcommand == "edge" and extra == "broker" and error.name not in _NOT_IN_EDGE:
             extra = "edge"
-        raise CommandFailure(
-            f"`{ctx.invoked_subcommand}` needs the {extra}, and {error.name} is not installed: {install_hint(extra)}"
-        ) from error
+        raise CommandFailure(missing_extra(f"`{ctx.invoked_subcommand}`", extra, error.name)) from error
     except BrokenPipeError:
         # The reader closed the pipe, as `head` does. This is not a failure; discard the buffered output.
         with contextlib.suppress(OSError):  # includes io.UnsupportedOperation, if stdout is not a file
@@ -80,6 +74,19 @@ def friendly(ctx: click.Context) -> Iterator[None]:
         if sys.stderr.isatty():
             click.echo(err=True)  # end the line after the terminal's ^C
         ctx.exit(128 + signal.SIGINT)
+
+
+def missing_extra(subject: str, extra: str, module: str | None) -> str:
+    """Return the message that a command or a setting needs an extra, because a module is not installed."""
+    return f"{subject} needs the extra `{extra}`, and {module} is not installed: {install_hint(extra)}"
+
+
+def _unreachable_hint() -> str:
+    from actors.startup.starting import starting
+
+    for one in starting():
+        return f"; cluster {one.name!r} is still starting at {one.url}, so try again in a moment"
+    return "; is a cluster running there? `kittiwake up` starts one"
 
 
 def show_filter_error(text: str, error: FilterError) -> str:

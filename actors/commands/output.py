@@ -217,7 +217,9 @@ def tail(
 
 
 def _lines(batches: Iterator[pa.RecordBatch]) -> Iterator[str]:
+    from cluster.output.payloads import original_payload
     from cluster.output.rows import attributes_of
+    from cluster.wire.content import payload_fields
 
     for rows in batches:
         for row in rows.to_pylist():
@@ -233,6 +235,7 @@ def _lines(batches: Iterator[pa.RecordBatch]) -> Iterator[str]:
                     for name in ("time_published", "time_accepted", "time_released")
                 },
                 "attributes": attributes_of(row),
+                **payload_fields(original_payload(row["strings"])),
                 "subscriptions": row["subscriptions"],
                 "clients": row["clients"],
             }

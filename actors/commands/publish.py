@@ -22,8 +22,9 @@ from actors.commands.publishing import publish_all
 from actors.commands.running import run
 from cluster.client import Acknowledge, Client
 from cluster.errors import RejectedError
+from cluster.readings.contents import LINE_BYTES_MAX
+from cluster.readings.json_lines import readings_in_line
 from cluster.readings.source import Publication
-from cluster.readings.tabular import LINE_BYTES_MAX, parse_json_line
 from cluster.readings.values import ValueRefused
 
 CHUNK_BYTES = 256 * 1024
@@ -40,8 +41,6 @@ class LineCounts:
     handed: int = 0
     bad: int = 0
     refused_here: int = 0
-    lists: int = 0
-    """Number of attributes that were omitted because their values are lists."""
 
 
 @click.command(short_help="Publish a reading, or JSON lines from stdin.")
@@ -73,9 +72,9 @@ def pub(
 ) -> None:
     """Publish each READING, a JSON object. Without arguments, publish JSON lines from stdin as they arrive.
 
-    Values may be booleans, numbers, strings or null. Nested objects are flattened with dots, and lists are omitted. A
-    line that cannot be published is reported with its number and skipped. Errors and the final counts go to stderr.
-    Exit code 1 if a line was invalid or a reading was refused.
+    Values may be booleans, numbers, strings or null. Nested objects and lists are flattened with dots, and a list of
+    objects or a SenML pack is several readings. A line that cannot be published is reported with its number and
+    skipped. Errors and the final counts go to stderr. Exit code 1 if a line was invalid or a reading was refused.
 
     \b
     kittiwake pub '{"station": "roof", "no2": 45}'
@@ -111,8 +110,6 @@ def pub(
     except Interrupted as error:
         interrupted = error
     published = counts.handed - counts.refused_here - rejected
-    if counts.lists:
-        click.echo(f"{plural(counts.lists, 'attribute')} left out, as only scalars and objects are published", err=True)
     failed = counts.bad + counts.refused_here + rejected
     rest = f", {counts.refused_here + rejected:,} refused, {plural(counts.bad, f'bad {counts.unit}')}"
     click.echo(f"{plural(published, 'reading')} published{'' if given and not failed else rest}", err=True)
@@ -155,16 +152,18 @@ def _parse(lines: list[tuple[int, bytes]], counts: LineCounts) -> Iterator[Publi
         try:
             if len(line) > LINE_BYTES_MAX:
                 raise ValueRefused(f"longer than {LINE_BYTES_MAX} bytes")
-            lists: list[str] = []
-            publication = parse_json_line(line, lists)
-            counts.lists += len(lists)
+            skipped: list[str] = []
+            publications = readings_in_line(line, skipped)
         except ValueRefused as error:
             counts.bad += 1
             click.echo(f"{counts.unit} {number}: {error}", err=True)
             continue
         counts.line = number
-        counts.handed += 1
-        yield publication
+        for text in skipped[:1]:
+            click.echo(f"{counts.unit} {number}: {text}", err=True)
+        for publication in publications:
+            counts.handed += 1
+            yield publication
 
 
 def _refused(counts: LineCounts, error: RejectedError) -> None:

@@ -22,7 +22,7 @@ from cluster.language import Filter
 from cluster.language.context import Context
 from cluster.readings.ordering import by_time
 from cluster.readings.source import Publication, ReadingsError
-from cluster.readings.times import Times, survey_times
+from cluster.readings.times import Times, spelled_as_in, survey_times
 from cluster.timestamps import Order, iso_text
 
 PRINTABLE_US = 6 * 10**16
@@ -34,7 +34,7 @@ def recorded_times(readings: Iterable[Publication], attribute: str, dates: Order
 
     If no reading has the time attribute, prints a warning and returns None.
     """
-    if any(attribute in reading for reading in readings):
+    if any(spelled_as_in(reading, attribute) in reading for reading in readings):
         try:
             return survey_times(readings, attribute, dates)
         except ReadingsError as error:

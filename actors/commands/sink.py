@@ -70,6 +70,8 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
         error = f"{age} ago: {one['error']}" if one.get("error") else ""
         if one.get("gaps"):  # a gap in the stored past, as after a restore, may or may not have had notifications
             counts[-1] += f" and {plural(one['gaps'], 'gap')}"
+        if one.get("incomplete"):
+            counts[0] += f" ({one['incomplete']:,} incomplete)"
         rows.append((name, one.get("kind", "-"), state, queued, lag, *counts, error))
     click.echo(json.dumps(sinks, indent=2) if as_json else table(rows) if sinks else "this cluster has no sinks")
     if any(one["state"] not in ("running", "disabled") for one in sinks.values()):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from actors.startup.run_files import RUN_FILE, RunFile
 from cluster.errors import KittiwakeError
 from cluster.health import Flow
 from cluster.uplink.health import uplink_flow
@@ -134,12 +135,21 @@ def ask_uplink(directory: Path, request: str) -> Any:
             connection.sendall(f"{request}\n".encode())
             reply = msgspec.json.decode(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
     except (FileNotFoundError, ConnectionRefusedError):
-        raise NoUplink(f"no uplink runs with data in {directory}; `kittiwake edge --upstream URL` starts one") from None
+        raise NoUplink(f"no uplink runs with data in {directory}; {_how_to_start(directory)}") from None
     except (OSError, msgspec.DecodeError) as error:
         raise KittiwakeError(f"the uplink with data in {directory} does not answer: {error}") from error
     if "error" in reply:
         raise KittiwakeError(reply["error"])
     return reply["result"]
+
+
+def _how_to_start(directory: Path) -> str:
+    """Name the file of an edge that was killed, because a start without it would omit its privacy rules."""
+    with contextlib.suppress(OSError, msgspec.DecodeError):
+        file = msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile).file
+        if file is not None and file.has_uplink and file.path is not None:
+            return f"`kittiwake edge {file.path}` starts it again"
+    return "`kittiwake edge FILE` starts one if FILE has `upstream`"
 
 
 def uplink_report(directory: Path) -> UplinkReport:

@@ -17,7 +17,7 @@ from actors.edge.control import UplinkReport, serving_uplink
 from actors.edge.privacy_file import PrivacyFile, site_salt
 from actors.links.brokers import Broker, broker_of, cluster_id
 from actors.links.health import links_directory
-from actors.uplink.connection import uptime_us
+from actors.uplink.connection import log, uptime_us
 from actors.uplink.gateway import INBOX_FILE, OUTBOX_FILE
 from actors.uplink.running import RunningUplink, running_uplink
 from cluster.errors import ConfigError
@@ -124,4 +124,12 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
         running = RunningLink(source, destination, directory, rules, up, back)
         await stack.enter_async_context(serving_uplink(directory, up, running.status))
         stack.callback(asyncio.create_task(rules.follow(compile_rules, up.set_privacy, report)).cancel)
+        stack.callback(asyncio.create_task(_log_payload_notices(settings.payloads)).cancel)
         yield running
+
+
+async def _log_payload_notices(payloads: PayloadReader) -> None:
+    while True:
+        await asyncio.sleep(1)
+        for notice in payloads.losses.take_notices():
+            log.warning("%s", notice)

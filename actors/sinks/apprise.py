@@ -16,7 +16,7 @@ from apprise.plugins import base
 
 from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UndeliverableError
 from actors.sinks.files import url_of
-from actors.sinks.messages import render
+from actors.sinks.messages import NOTICES, message_text, render
 from cluster.client import Notification
 from cluster.config.sinks import REFUSING_STATUSES, AppriseSink
 from cluster.errors import ConfigError
@@ -55,8 +55,9 @@ class AppriseDestination(Destination):
         (notification,) = batch
         if notification.position != self._position:
             self._position, self._reached = notification.position, set()
-        title = " ".join(render(self._settings.title, self._sink, notification).split())
-        text = render(self._settings.text, self._sink, notification)
+        template = "{sink}" if notification.what in NOTICES else self._settings.title
+        title = " ".join(render(template, self._sink, notification).split())
+        text = message_text(self._settings.text, self._sink, notification)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))
         return 1
 

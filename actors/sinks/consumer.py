@@ -28,6 +28,7 @@ from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_past
 from cluster.errors import KittiwakeError, SessionError
 from cluster.failure_policy import Failure, FailurePolicy
+from cluster.payloads.decoded import CUT
 
 RETRY_S = (1.0, 300.0)
 """The initial and the maximum delay between two attempts."""
@@ -124,6 +125,8 @@ class Progress(msgspec.Struct):
     """The number of notifications that the broker dropped, because the session's queue was full."""
     gaps: int = 0
     """The number of gaps in the stored past that was delivered."""
+    incomplete: int = 0
+    """The number of delivered notifications whose attributes are cut, or have nothing of their MQTT payload."""
     lag_s: float = 0.0
     """How long ago the cluster accepted the oldest notification that is being written."""
     stalled_s: float = 0.0
@@ -276,6 +279,7 @@ class Consumer:
                 await self._handle_failure(lane, policy, batch, SuspectError(f"{type(error).__name__}: {error}"))
             else:
                 policy.accepted(count)
+                self._count_incomplete(batch[:count])
                 for _ in range(count):
                     queue.popleft()
                 if destination.batch_size > 1:
@@ -299,6 +303,7 @@ class Consumer:
                 if notification.position in error.arrived:
                     await notification.ack()
             queue.extendleft(reversed(failed))
+            self._count_incomplete([one for one in batch if one.position in error.arrived])
             self._record_progress(lane, batch[0], len(error.arrived))
         decision = policy.failed(error.failure, len(failed), time.monotonic(), error.retry_after_s)
         if decision.is_dead_letter:
@@ -314,6 +319,15 @@ class Consumer:
             if progress.state == "running":
                 progress.state = "retrying"
             await asyncio.sleep(decision.delay_s)
+
+    def _count_incomplete(self, written: list[Notification]) -> None:
+        for one in written:
+            if CUT in (attributes := one.attributes) or (len(attributes) == 1 and one.content):
+                if not self.progress.incomplete:
+                    problem = "are cut at a limit" if CUT in attributes else "have nothing of its payload"
+                    text = "%s: the attributes of a message on %.200r %s; `kittiwake sink list` counts such messages"
+                    log.warning(text, self._name, attributes.get("topic", "no topic"), problem)
+                self.progress.incomplete += 1
 
     def _record_progress(self, lane: int, latest: Notification, delivered: int) -> None:
         progress = self.progress

@@ -11,13 +11,23 @@ from typing import Any
 import msgspec
 
 from cluster.client import Notification
+from cluster.reading_time import reading_time_s
 from cluster.timestamps import iso_text
-from cluster.wire.results import SCOPE_ATTRIBUTE
+from cluster.wire.results import NAME_ATTRIBUTE, NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE
 
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
 MISSING = "?"
 """The placeholder for a value that the notification does not have."""
+
+NOTICES = {
+    "restarted": "the rule has restarted without its state",
+    "ended": "the rule has ended",
+    "full": "the rule has reached a limit",
+    "forgotten": "the state of an idle key was deleted",
+    "retired": "the device is no longer watched",
+}
+"""The texts of the results that concern a rule itself. They have none of the values that a template expects."""
 
 _PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")
 
@@ -46,6 +56,11 @@ def values_of(notification: Notification) -> Mapping[str, Any]:
     return own | {name: value for name, value in facts.items() if value is not None}
 
 
+def time_of(notification: Notification) -> float:
+    """Return when a reading was taken, or when a rule's event occurred, in Unix seconds."""
+    return notification.at if notification.number else reading_time_s(notification.attributes, notification.time)
+
+
 @lru_cache(maxsize=64)  # the publications of one batch share their time
 def iso_time(unix_s: float, precision: str = "seconds") -> str:
     """Format a time in ISO 8601. A device's clock can be beyond the calendar, which must not stop a sink."""
@@ -63,8 +78,26 @@ def render(template: str | None, sink: str, notification: Notification) -> str:
     if template is None:
         text = f"{sink}: " + ", ".join(f"{name} = {_as_text(value)}" for name, value in values.items())
     else:
-        values = {"sink": sink, "publisher": notification.publisher, "time": iso_time(notification.at)} | values
+        values = {"sink": sink, "publisher": notification.publisher, "time": iso_time(time_of(notification))} | values
         text = _PLACEHOLDER.sub(lambda found: _as_text(values.get(found[1])) if found[1] else found[0][0], template)
+    return _truncated(text)
+
+
+def message_text(template: str | None, sink: str, notification: Notification) -> str:
+    """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
+    if not notification.number:
+        return render(template, sink, notification)
+    values = values_of(notification)
+    note = values.get(NOTE_ATTRIBUTE)
+    if notification.what not in NOTICES:
+        text = render(template, sink, notification)
+        return text if note is None or template is None else _truncated(f"{text} ({note})")
+    subject = ", ".join(str(one) for one in (values.get(NAME_ATTRIBUTE, sink), values.get("key")) if one is not None)
+    reason = note or (values.get("reason") if notification.what in ("ended", "full") else None)
+    return _truncated(f"{subject}: {NOTICES[notification.what]}" + (f" ({reason})" if reason else ""))
+
+
+def _truncated(text: str) -> str:
     encoded = text.encode()
     return text if len(encoded) <= TEXT_BYTES else encoded[: TEXT_BYTES - 3].decode(errors="ignore") + "..."
 

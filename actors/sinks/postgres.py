@@ -23,7 +23,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from actors.sinks.consumer import ERROR_CHARACTERS, DeliveryError, Destination, SuspectError, UndeliverableError
 from actors.sinks.files import url_of
-from actors.sinks.messages import iso_time, values_of
+from actors.sinks.messages import iso_time, time_of, values_of
 from actors.sinks.postgres_ledger import Connection, Ledger
 from actors.sinks.postgres_table import Table, prepare_table
 from actors.storage.postgres_connection import check_replicated, hang_up
@@ -81,9 +81,11 @@ class PostgresDestination(Destination):
         self._sink, self._session, self._table_name = sink, session, settings.table
         self._is_trial = is_trial
         self._named = {name: _converters(kind) for name, kind in settings.columns.items()}
+        self._fills_time = settings.columns.get("time", "").lower().startswith("timestamp")
         self._built_in = [place for place, name in enumerate(BUILT_IN_COLUMNS) if name not in self._named]
         self._columns = {name: kind for name, kind in BUILT_IN_COLUMNS.items() if name not in self._named}
-        self._columns |= settings.columns | {"attributes": "jsonb"}
+        self._columns |= settings.columns | {"attributes": "jsonb"} | ({"payload": "bytea"} if settings.payload else {})
+        self._has_payload = settings.payload
         self._connection: Connection | None = None
         self._table: Table | None = None
         self._notices: list[str | None] = []
@@ -149,7 +151,7 @@ class PostgresDestination(Destination):
             # An operator will add the partition for the present, and all rows need it. Nobody adds one for an old row
             # or a device's wrong value, which must not hold up the others.
             is_by_own_time = table.partition_key == 'RANGE ("time")' and "time" not in self._named
-            times = (one.at if one.number else one.time for one in batch)
+            times = map(time_of, batch)
             is_present = all(abs(time.time() - at) < PARTITION_S for at in times)
             return DeliveryError if is_by_own_time and is_present else UndeliverableError
         if isinstance(error, ROW_ERRORS) or error.diag.source_function == "ExecWithCheckOptions":  # a row policy
@@ -157,11 +159,10 @@ class PostgresDestination(Destination):
         return SuspectError if has_broken else DeliveryError
 
     def _row(self, notification: Notification) -> list[Any]:
-        if notification.number:
-            rest, at = dict(values_of(notification)), notification.at
-        else:
-            rest, at = notification.attributes.copy(), notification.time
-        row: list[Any] = [iso_time(at, "auto"), notification.publisher, notification.sequence]
+        rest, taken = dict(values_of(notification)), iso_time(time_of(notification), "auto")
+        if self._fills_time and rest.get("time") is None:
+            rest["time"] = taken
+        row: list[Any] = [taken, notification.publisher, notification.sequence]
         if len(self._built_in) < len(row):
             row = [row[place] for place in self._built_in]
         for name, converters in self._named.items():
@@ -171,6 +172,8 @@ class PostgresDestination(Destination):
                 value = value.replace("\0", "")
             row.append(converters[kind](value) if kind in converters else value)
         row.append(_as_json(rest))
+        if self._has_payload:  # in the text form of bytea, which both COPY and INSERT take
+            row.append(None if notification.content is None else f"\\x{notification.content.hex()}")
         return row
 
     async def close(self) -> None:

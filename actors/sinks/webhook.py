@@ -14,12 +14,13 @@ from multidict import CIMultiDict
 
 from actors.sinks.consumer import Destination
 from actors.sinks.files import read_setting, url_of
-from actors.sinks.messages import message_id, render, values_of
+from actors.sinks.messages import message_id, message_text, time_of, values_of
 from actors.sinks.sender import WebhookSender
 from actors.sinks.urls import http_url
 from cluster.client import Notification
 from cluster.config.sinks import WebhookSink
 from cluster.errors import ConfigError
+from cluster.wire.content import payload_fields
 
 SECRET_PREFIX = "whsec_"
 SECRET_BYTES_MIN = 24
@@ -70,17 +71,19 @@ class WebhookDestination(Destination):
     def _body(self, identity: str, notification: Notification) -> bytes:
         settings = self._settings
         if settings.format != "json":
-            return _chat_message(settings.format, render(settings.text, self._sink, notification))
+            return _chat_message(settings.format, message_text(settings.text, self._sink, notification))
         document = {
             "id": identity,
             "sink": self._sink,
             "publisher": notification.publisher,
             "sequence": notification.sequence,
-            "time": notification.at,
+            "time": time_of(notification),
             "attributes": values_of(notification),
         }
+        if settings.payload:
+            document |= payload_fields(notification.content)
         if settings.text is not None:
-            document["text"] = render(settings.text, self._sink, notification)
+            document["text"] = message_text(settings.text, self._sink, notification)
         return msgspec.json.encode(document)
 
     async def close(self) -> None:

@@ -152,7 +152,8 @@ def read_run_file(config: Config) -> RunFile:
         raise KittiwakeError(f"{path} is unreadable: {error}") from error
 
 
-def running() -> list[Running]:
+def listed_directories() -> list[Path]:
+    """Return the data directories of this user's running clusters, and of those that ended without a clean stop."""
     paths = {run_path(load_config(None)).absolute()}  # older versions create no link
     with contextlib.suppress(OSError):
         for link in links().iterdir():
@@ -160,7 +161,11 @@ def running() -> list[Running]:
                 paths.add(link.readlink())
             else:
                 link.unlink(missing_ok=True)
-    found = [one for path in sorted(paths) if (one := running_at(path.parent)) is not None]
+    return [path.parent for path in sorted(paths)]
+
+
+def running() -> list[Running]:
+    found = [one for directory in listed_directories() if (one := running_at(directory)) is not None]
     return sorted(found, key=lambda one: (one.run.name, one.config.data_directory))
 
 

@@ -18,7 +18,7 @@ from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import OutputError
 from cluster.output.identity import id_files
 from cluster.output.manifest import FOLDER, newest, read_newest, slot_folder, slots_in
-from cluster.output.write_ahead import file_named, read_wal
+from cluster.output.write_ahead import PAYLOADS_FILE, file_named, read_wal
 
 
 def import_output(config: Config, folder: Path | None = None) -> list[str]:
@@ -56,7 +56,7 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
             for file in read_wal(source, slot, manifest.next):
                 waiting += sum(one.matched.rows for one in file.rows if one.offset >= manifest.next)
             for name in source.names(slot_folder(slot)):
-                if file_named(name.removeprefix("damaged-")):
+                if file_named(name.removeprefix("damaged-")) or name == PAYLOADS_FILE:
                     files[f"{slot_folder(slot)}/{name}"] = source.read(f"{slot_folder(slot)}/{name}")
         output.register(files)
         for path, data in files.items():

@@ -138,6 +138,7 @@ class OutputWriter:
         try:
             retry = partial(commits.retry, closing=self._closing)
             self._log = self._storage.take_over(slot, claim, tidy_settings(config), retry)
+            self._log.writer.keep_payloads(config.output.payloads)
         except BaseException:
             self._storage.close()
             raise

@@ -95,6 +95,9 @@ CREATE TABLE withdrawals (
     PRIMARY KEY (slot, publisher, instance, sequence)
 ) WITH ({_QUEUE});
 CREATE TABLE dead_letters (slot integer, upto bigint, line bytea NOT NULL, PRIMARY KEY (slot, upto));
+END IF;
+IF to_regclass('births') IS NULL THEN
+CREATE TABLE births (slot integer, key bytea, record bytea NOT NULL, PRIMARY KEY (slot, key));
 END IF; END $$;
 """
 

@@ -67,6 +67,7 @@ def _writes(saved: Recovered) -> Iterator[Write]:
     yield from saved.took
     yield from saved.valid
     yield from saved.withdrawals
+    yield from saved.births
     yield SaveListening(saved.listening_us)
 
 

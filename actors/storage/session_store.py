@@ -1,8 +1,8 @@
 """A connection point's persistent data: `sessions-SLOT.db` in the data directory, and its dead letters.
 
-The SQLite file holds durable sessions, the state of their rules, and valid publications. It is created on the first
-write, with mode 0600. Every commit is synced, so a write batch is atomic and survives a crash or power loss. The slot's
-current incarnation locks the file exclusively.
+The SQLite file holds durable sessions, the state of their rules, valid publications and Sparkplug aliases. It is
+created on the first write, with mode 0600. Every commit is synced, so a write batch is atomic and survives a crash or
+power loss. The slot's current incarnation locks the file exclusively.
 
 Dead letters are JSON lines in `dead-letters-SLOT.jsonl`. They are synced before their write batch, so a crash can
 duplicate a line but never lose one. At its size limit the file is renamed to `.1`, replacing the previous one.
@@ -33,7 +33,7 @@ from actors.storage.session_tables import (
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
 from cluster.files import sync_folder
 
-FORMAT = 4
+FORMAT = 5
 """The version of the session database's format. Files of all earlier versions can still be opened."""
 ROWS_PER_STATEMENT = 64
 """Maximum number of rows in one INSERT statement."""
@@ -70,6 +70,7 @@ CREATE TABLE IF NOT EXISTS replacing (
 CREATE TABLE IF NOT EXISTS withdrawals (
     publisher TEXT NOT NULL, instance BLOB NOT NULL, sequence INTEGER NOT NULL, used INTEGER NOT NULL,
     PRIMARY KEY (publisher, instance, sequence)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL);
 """
 
 

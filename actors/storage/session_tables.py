@@ -27,6 +27,7 @@ from cluster.connection_point.journal import (
     RemoveSubscription,
     RemoveValid,
     RemoveWithdrawal,
+    SaveBirth,
     SaveDeliveries,
     SavedSession,
     SaveFold,
@@ -75,9 +76,10 @@ TOOK = Table("took", ("publisher", "instance"), ("sequence", "used"))
 VALID = Table("valid", _PUBLICATION, ("time_us", "until_us", "settled", "payload"))
 REPLACING = Table("replacing", _PUBLICATION, ("key", "version"))
 WITHDRAWALS = Table("withdrawals", _PUBLICATION, ("used",))
+BIRTHS = Table("births", ("key",), ("record",))
 
 _OF_SESSION = (SESSIONS, MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS)
-TABLES = (*_OF_SESSION, DELIVERIES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS)
+TABLES = (*_OF_SESSION, DELIVERIES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS, BIRTHS)
 ORDERED = (TOOK, WITHDRAWALS)
 """The tables whose last column, `used`, numbers the rows in the order in which they were written."""
 
@@ -169,6 +171,10 @@ class Changes:
                 self._put(DELIVERIES, write[:1], write.deliveries)
             case SaveListening():
                 self._put(LISTENING, (0,), write.until_us)
+            case SaveBirth() if write.record:
+                self._put(BIRTHS, write[:1], write.record)
+            case SaveBirth():
+                self._delete(BIRTHS, write[:1])
             case SaveMark():
                 self._put(MARKS, (write.session, write.publisher, _blob(write.instance)), write.sequence)
             case ForgetMarks():
@@ -228,6 +234,7 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
         valid,
         [SaveWithdrawal(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in withdrawals],
         max((until_us for _, until_us in read(LISTENING)), default=0),
+        sorted(SaveBirth(*row) for row in read(BIRTHS)),
     )
 
 

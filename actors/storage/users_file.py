@@ -26,10 +26,12 @@ from cluster.admin import Admin
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.files import replace_file
+from cluster.folding.hints import filter_hints
 from cluster.messages import HTTP_LISTENER, MAIN_LISTENER, SDK_LISTENER
 from cluster.users.document import UsersDocument, encode, read_users, users_from
 from cluster.users.named_files import NamedFiles
 from cluster.users.permission import attribute_warnings, role_warnings
+from cluster.users.template import tree_of
 from cluster.users.weak_logins import login_warnings
 
 LOCK_S = 20.0
@@ -118,12 +120,12 @@ class UsersFile:
         self._is_due = False
         self._warnings: list[str] = []
 
-    def check(self) -> None:
-        """Raise ConfigError if the users file is invalid, or is required but missing."""
+    def check(self) -> UsersDocument | None:
+        """Return the users file's content, or None. Raises ConfigError if it is invalid, or required but missing."""
         if self._path.exists():
-            self._reader.read(is_strict=True)
-        else:
-            check_may_be_open(self._config)
+            return self._reader.read(is_strict=True)
+        check_may_be_open(self._config)
+        return None
 
     async def begin(self, admin: Admin, patience_s: float) -> None:
         """Send the users to a coordinator that has just started.
@@ -216,7 +218,16 @@ def check_may_be_open(config: Config) -> None:
 def users_warnings(document: UsersDocument, config: Config) -> list[str]:
     """Return the warnings about doubtful roles and weak logins."""
     listeners = {SDK_LISTENER, MAIN_LISTENER, HTTP_LISTENER, *(one.label for one in config.mqtt.listeners)}
-    return role_warnings(document.roles) + attribute_warnings(document) + login_warnings(document, listeners)
+    unworkable = [
+        f"roles.{name}.{key}: {hint}"
+        for name, role in document.roles.items()
+        for key in ("publish", "receive")
+        if (filter := tree_of(getattr(role, key))) is not None
+        for hint in filter_hints(filter)
+    ]
+    return (
+        unworkable + role_warnings(document.roles) + attribute_warnings(document) + login_warnings(document, listeners)
+    )
 
 
 def stamp_of(path: Path) -> Stamp:

@@ -79,17 +79,18 @@ async def _is_open(port: int) -> bool:
 
 @contextlib.asynccontextmanager
 async def own_broker(
-    directory: str, gather_ms: int, checkout: Path = THIS_CHECKOUT, stores: str = "none"
+    directory: str, gather_ms: int, checkout: Path = THIS_CHECKOUT, stores: str = "none", **mqtt: Any
 ) -> AsyncIterator[RunningBroker]:
     """Run a checkout's Kittiwake with one process per layer. Raises RuntimeError if it exits.
 
     Args:
         stores: Which publications it writes to the matched output: "none", "matched" or "all".
+        mqtt: Keys of the configuration's section `mqtt`.
     """
     from bench.common.load import PATIENT
 
     script = Path(__file__).with_name("checkout_broker.py")
-    settings = tempfile.mkdtemp(dir=directory), str(gather_ms), str(PATIENT.role_lost_ms), stores
+    settings = tempfile.mkdtemp(dir=directory), str(gather_ms), str(PATIENT.role_lost_ms), stores, json.dumps(mqtt)
     with subprocess.Popen(
         [sys.executable, "-P", script, *settings],
         cwd=checkout,
@@ -144,9 +145,9 @@ async def command_process(
 
 
 @contextlib.asynccontextmanager
-async def edge_broker(directory: str, gather_ms: int) -> AsyncIterator[RunningBroker]:
+async def edge_broker(directory: str, gather_ms: int, **mqtt: Any) -> AsyncIterator[RunningBroker]:
     """Run `kittiwake edge` without an upstream. Raises RuntimeError if it exits."""
     port = free_ports(1)
-    sections = {"mqtt": {"port": port}, "flow": {"gather_ms": gather_ms}}
+    sections = {"mqtt": mqtt | {"port": port}, "flow": {"gather_ms": gather_ms}}
     async with command_process("edge", tempfile.mkdtemp(dir=directory), **sections) as (process, _):
         yield RunningBroker(port, [process.pid], [process.pid])

@@ -4,6 +4,7 @@
     uv run python -m bench.devices --filters 100 --beside mosquitto nats activemq   # content filters
     uv run python -m bench.devices --edge --rates 5000 10000 20000                  # the single-process broker
     uv run python -m bench.devices --storing --rates 5000 --seconds 10 --beside     # the cost of `output.all`
+    uv run python -m bench.devices --split 100 --rates 5000 --seconds 10 --beside   # 100 readings in a message
     uv run python -m bench.devices --table --baseline ../older-checkout             # the scenarios of `table.py`
 
 One client subscribes to all readings with QoS 0. With `--filters N`, N clients each subscribe to a range of values.
@@ -16,7 +17,8 @@ Each installed broker is warmed up and then measured at increasing rates until i
     delay_ms        latency from the scheduled send time; devices send up to 2 ms late
     missing, wrong  lost readings; duplicated or misrouted readings
     highest_rate    the highest rate with no loss and a p99 latency below 20 ms
-    cpu_times       with --storing, the CPU time with `output.all` as a multiple of that with less output
+    cpu_times       with --storing, the CPU time with `output.all` as a multiple of that with less output;
+                    with --split, the CPU time of a split message as a multiple of that of its readings sent singly
     connection_kb   memory growth of the connection process per device
 
 The exit status is 1 if Kittiwake delivered a wrong reading, or lost one at the lowest rate.
@@ -37,7 +39,7 @@ from bench.common.environment import environment
 from bench.common.printing import show
 from bench.common.process import rss_mb
 from bench.common.workers import Workers
-from bench.devices.clients import ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
+from bench.devices.clients import TOPIC, ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate
 from bench.devices.table import SCENARIO_NAMES, run_table
@@ -46,11 +48,16 @@ from cluster.config import Flow
 OTHERS: dict[str, type[DeviceClient]] = {"mosquitto": MosquittoClient, "nats": NatsClient, "activemq": ActiveMqClient}
 GOAL_MS = 20
 STORING_GOAL = 1.1
+SPLIT_GOAL = 0.33
+SPLIT_MAX = 250
+"""The largest batch that fits into a packet of the benchmark's MQTT client."""
 BEHIND_MS = 200
 """A broker whose median latency exceeds this is not tested at higher rates."""
 
 
-async def load(broker: RunningBroker, kind: type[DeviceClient], options: argparse.Namespace) -> BrokerResults:
+async def load(
+    broker: RunningBroker, kind: type[DeviceClient], options: argparse.Namespace, batch: int = 1
+) -> BrokerResults:
     """Measure one broker. Return the results at the lowest rate, with those of all rates under "rates"."""
     workers = Workers()
     rates: dict[int, BrokerResults] = {}
@@ -58,7 +65,7 @@ async def load(broker: RunningBroker, kind: type[DeviceClient], options: argpars
         workers.start("subscribers", subscribers, kind, broker.port, options.filters)
         await workers.receive("subscribers")
         before_mb = rss_mb(broker.pids[0])
-        workers.start("devices", devices, kind, broker.port, options.clients, options.qos)
+        workers.start("devices", devices, kind, broker.port, options.clients, options.qos, batch=batch)
         await workers.receive("devices")
         await at_rate(workers, broker, options.rates[0], options.warm_up or options.seconds / 2)
         grown_mb = rss_mb(broker.pids[0]) - before_mb
@@ -91,6 +98,16 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
             found["baseline"] = await load(broker, KittiwakeClient, options)
     async with (edge_broker if options.edge else own_broker)(directory, options.gather_ms) as broker:
         found["kittiwake"] = await load(broker, KittiwakeClient, options)
+    if options.split:
+        rules = [{"topic": f"{TOPIC}/#", "split": True}]
+        async with (edge_broker if options.edge else own_broker)(
+            directory, options.gather_ms, payloads=rules
+        ) as broker:
+            found["split"] = await load(broker, KittiwakeClient, options, options.split)
+        for rate, own in found["split"]["rates"].items():
+            if (single := found["kittiwake"]["rates"].get(rate)) and single["cpu_us"]["broker"]:
+                times = round(own["cpu_us"]["broker"] / single["cpu_us"]["broker"], 2)
+                own["cpu_times"] = {"single_messages": times, "goal_at_most": SPLIT_GOAL}
     for stores in ("matched", "all") if options.storing else ():
         async with own_broker(directory, options.gather_ms, stores=stores) as broker:
             found[f"storing {stores}"] = await load(broker, KittiwakeClient, options)
@@ -122,6 +139,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--gather-ms", type=int, default=Flow().gather_ms, help="Kittiwake's flow.gather_ms")
     parser.add_argument("--edge", action="store_true", help="measure `kittiwake edge` instead of a cluster")
     parser.add_argument("--storing", action="store_true", help="also measure with an output, and with output.all")
+    parser.add_argument("--split", type=int, default=0, metavar="N", help="also send N readings in each message")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure another checkout's broker")
     parser.add_argument(
         "--table", nargs="*", choices=SCENARIO_NAMES, help="run these fixed scenarios instead (default: all of them)"
@@ -131,6 +149,8 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     options.rates = sorted(options.rates or [options.clients])
     if min(options.clients, options.seconds, options.rates[0]) <= 0 or min(options.filters, options.warm_up) < 0:
         raise SystemExit("bench.devices: every number must be positive")
+    if options.split and (options.filters or not 2 <= options.split <= SPLIT_MAX):
+        raise SystemExit(f"bench.devices: --split takes 2 to {SPLIT_MAX} readings, and no --filters")
     if options.edge and options.table is not None:
         raise SystemExit("bench.devices: --table measures a cluster, not an edge")
     if options.baseline and not (options.baseline / "actors").is_dir():
@@ -153,5 +173,5 @@ def main(arguments: list[str] | None = None) -> int:
             results[name] = {key: found[key] for key in ("highest_rate", "connection_kb")}
             results |= {f"{name} at {rate}/s": one for rate, one in found["rates"].items()}
     show(results | {"environment": environment()}, as_json=options.json)
-    own = brokers["kittiwake"]
-    return 1 if own["missing"] or any(found["wrong"] for found in own["rates"].values()) else 0
+    own = [brokers[name] for name in ("kittiwake", "split") if name in brokers]
+    return int(any(one["missing"] or any(found["wrong"] for found in one["rates"].values()) for one in own))

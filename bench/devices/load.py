@@ -9,6 +9,7 @@ import asyncio
 import gc
 import time
 from functools import partial
+from itertools import chain
 from multiprocessing.connection import Connection
 
 import msgspec
@@ -39,6 +40,7 @@ class DeviceReading(msgspec.Struct, gc=False):
 
 
 _decode = msgspec.json.Decoder(DeviceReading).decode
+_decode_list = msgspec.json.Decoder(list[DeviceReading]).decode
 
 
 def reading(due_s: float, no2: int) -> bytes:
@@ -50,7 +52,7 @@ async def connect_all(clients: list[DeviceClient], port: int) -> None:
         await asyncio.gather(*(client.connect(port) for client in clients[begin : begin + CONNECTING]))
 
 
-async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
+async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, batch: int, pipe: Connection) -> None:
     clients = [kind(f"device-{number}", qos) for number in range(count)]
     await connect_all(clients, port)
     gc.disable()
@@ -60,7 +62,12 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pi
         begun_s, sent = time.monotonic(), 0
         while sent < total:
             due = min((time.monotonic() - begun_s) * rate, total)
-            while sent < due:
+            while batch > 1 and sent < (end := min(sent + batch, total)) <= due:
+                client = clients[sent // batch % count]
+                readings = (reading(begun_s + one / rate, one * STRIDE % VALUES) for one in range(sent, end))
+                client.transport.write(client.publication(b"[%b]" % b",".join(readings), 0))
+                sent = end
+            while batch == 1 and sent < due:
                 client, no2 = clients[sent % count], sent * STRIDE % VALUES
                 client.transport.write(client.publication(reading(begun_s + sent / rate, no2), no2))
                 sent += 1
@@ -71,13 +78,13 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, pi
         pipe.send(left)
 
 
-def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection) -> None:
+def devices(kind: type[DeviceClient], port: int, count: int, qos: int, pipe: Connection, *, batch: int = 1) -> None:
     """Run the process that simulates the publishing devices, controlled through `pipe`.
 
     For each (rate, count) that it receives, it publishes that many readings and replies with the number left
-    unacknowledged.
+    unacknowledged. With a `batch` above 1, each message is a JSON list of that many readings.
     """
-    run(_devices(kind, port, count, qos, pipe))
+    run(_devices(kind, port, count, qos, batch, pipe))
 
 
 class DeviceTally:
@@ -91,7 +98,8 @@ class DeviceTally:
     def take(self, wanted: range, payloads: list[bytes]) -> None:
         """Record the payloads received by a subscriber whose filter is the range `wanted`."""
         now_s = time.monotonic()
-        for reading in map(_decode, payloads):
+        is_batched = payloads[0].startswith(b"[")
+        for reading in chain.from_iterable(map(_decode_list, payloads)) if is_batched else map(_decode, payloads):
             if reading.no2 in wanted:
                 self.wrong += reading.due in self.delays
                 self.delays[reading.due] = now_s - reading.due

@@ -65,7 +65,8 @@ class Link(asyncio.Protocol):
         reason = "the broker closed the connection" if exception is None else str(exception) or repr(exception)
         transport = self._transport
         if not self._heard and transport is not None and transport.get_extra_info("sslcontext") is None:
-            reason += f" before it sent any data; the address of a port with TLS begins with {TLS_SCHEME}"
+            reason += " before it sent any data: this may be the wrong port, such as the one for MQTT"
+            reason += f"; the address of a port with TLS begins with {TLS_SCHEME}"
         self.end(reason)
 
     def write(self, frames: list[bytes]) -> None:

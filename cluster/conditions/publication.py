@@ -30,7 +30,15 @@ from cluster.language.tree import attributes_of
 from cluster.messages import Definition
 from cluster.wire.content import take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Facts
-from cluster.wire.results import KEY_PREFIX, PER_ATTRIBUTE, STATE_NOTICES, fact_attributes, per_text, reserved_names
+from cluster.wire.results import (
+    KEY_PREFIX,
+    NOTE_ATTRIBUTE,
+    PER_ATTRIBUTE,
+    STATE_NOTICES,
+    fact_attributes,
+    per_text,
+    reserved_names,
+)
 
 REPLACES = {"left": "entered", "back": "silent", "urgent": "reading"}
 """Which retained result a new one replaces. For example, an alarm's end ("left") replaces its start ("entered")."""
@@ -149,6 +157,25 @@ class ResultWriter:
         if apart is not None and own.get(apart) is not None:
             values.append(own[apart])
         return f"{KEY_PREFIX}{self._definition.generation}/{digest(key_of_values(tuple(values)))}"
+
+
+def ending_of(retained: bytes, note: str, now_us: int, attributes_max: int) -> bytes | None:
+    """Return the publication that ends the alarm in a retained result, or None if the result is no active alarm.
+
+    It keeps the result's attributes, so that it reaches the same subscribers. A silence ends with "retired", because
+    "back" would claim that the device has reported.
+    """
+    own = _attributes(retained)
+    if own.get("what") not in ("entered", "silent"):
+        return None
+    added = {"what": "left"} if own["what"] == "entered" else {"what": "retired", "state": "silent"}
+    added |= {NOTE_ATTRIBUTE: note}
+    own.pop("late", None)
+    own |= added | {"at": now_us / 1e6, "since": now_us / 1e6}
+    spare = [name for name in own if name not in reserved_names("") and name not in added]
+    while len(own) > attributes_max and spare:
+        del own[spare.pop()]
+    return _encode(own)
 
 
 def _restricted_attributes(receives: str) -> frozenset[str]:

@@ -41,6 +41,11 @@ def new_instance(generation: int, now_us: int) -> int:
     return generation << TIME_BITS | now_us // 1000 % (1 << TIME_BITS)
 
 
+def ending_instance(instance: int, slot: int) -> int:
+    """Return the publisher instance under which a connection point ends the alarms that `instance` has raised."""
+    return generation_of(instance) << TIME_BITS | (instance + 1 + slot) % (1 << TIME_BITS)
+
+
 def generation_of(instance: int) -> int:
     """Extract the version (generation) of a rule's definition from a publisher id made by `new_instance`."""
     return instance >> TIME_BITS

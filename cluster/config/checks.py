@@ -56,6 +56,10 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
                 yield path, "a sink does not end, so it cannot have 'before' or 'lifetime'"
             if past is not None and config.output.path is None:
                 yield path, "the past is stored only with output.path"
+            reads_output = config.output.path is not None and (past is not None or sink.policy != "block")
+            if sink.sends_payload and reads_output and not config.output.payloads:
+                reason = "needs output.payloads: true, because a sink that falls behind continues from the output"
+                yield ("sinks", name, sink.kind, "payload"), reason
         except FilterError as error:
             yield path, str(error)
 
@@ -122,8 +126,9 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("flow.publish_floor_bytes", "above flow.publish_window_bytes")
     if config.durable.expires_s > config.durable.expires_s_max:
         yield ("durable.expires_s", "above durable.expires_s_max")
-    if config.output.all and config.output.path is None:
-        yield ("output.all", "nothing is written without output.path")
+    for key in ("all", "payloads") if config.output.path is None else ():
+        if getattr(config.output, key):
+            yield (f"output.{key}", "nothing is written without output.path")
     for key in ("endpoint", "region", "credentials_file"):
         if getattr(config.output, key) is not None and not (config.output.path or "").startswith("s3://"):
             yield (f"output.{key}", "has no effect unless output.path is an s3:// URI")

@@ -62,7 +62,13 @@ def describe(error: msgspec.ValidationError, kind: Any) -> tuple[Places, str]:
     types = _types_at(kind, path)
     if unknown := re.fullmatch(r"Object contains unknown field `(.*)`", text):
         keys = [field.encode_name for one in types for field in getattr(one, "fields", ())]
+        for key in () if not path or difflib.get_close_matches(unknown[1], keys) else keys:
+            inside = _types_at(kind, (*path, key)) + _types_at(kind, (*path, key, 0))
+            if any(field.encode_name == unknown[1] for one in inside for field in getattr(one, "fields", ())):
+                return (*path, unknown[1]), f"no such key (there is one in {key_of((*path, key))})"
         return (*path, unknown[1]), no_such_key(unknown[1], keys)
+    if re.fullmatch(r"Expected `str( \| null)?`, got `object`", text):
+        text += "; put text that begins with { in quotes"
     literals = sorted({str(value) for one in types for value in getattr(one, "values", ())})
     return path, f"{text}; allowed are {', '.join(literals)}" if literals else text
 

@@ -131,6 +131,8 @@ class MqttPayload(Settings, frozen=True):
     numbers: The attributes whose text is converted to a number. true converts all text that is clearly a number.
     lists: false skips the values in lists.
     timezone: The IANA time zone of a `time` that has no zone.
+    split: true publishes each reading of a message separately: of a SenML pack, several lines, a list or Sparkplug
+    history. With false, filters and rules see only the newest.
     """
 
     topic: str = ""
@@ -142,6 +144,7 @@ class MqttPayload(Settings, frozen=True):
     numbers: bool | list[str] = False
     lists: bool = True
     timezone: str = "UTC"
+    split: bool = False
 
 
 class MqttDevices(Settings, frozen=True):

@@ -47,6 +47,7 @@ class WebhookSink(Settings, frozen=True):
     refused_statuses: Further response statuses that make the notification a dead letter, such as 404.
     proxy: An HTTP proxy for the requests, as `http://HOST:PORT`.
     proxy_file: A file with the proxy's URL, for `http://USER:PASSWORD@HOST:PORT`.
+    payload: true adds the original payload of an MQTT message to the format `json`.
     """
 
     url: str | None = None
@@ -64,6 +65,7 @@ class WebhookSink(Settings, frozen=True):
     refused_statuses: tuple[Status, ...] = ()
     proxy: str | None = None
     proxy_file: str | None = None
+    payload: bool = False
 
 
 class AppriseSink(Settings, frozen=True):
@@ -90,12 +92,14 @@ class PostgresSink(Settings, frozen=True):
     url: The database, such as `postgresql://user@host/database`.
     url_file: A file with the URL, for a URL with a password.
     columns: The attributes that get a column of their own, with its SQL type.
+    payload: true writes the original payload of an MQTT message to the column `payload bytea`.
     """
 
     table: str
     url: str | None = None
     url_file: str | None = None
     columns: dict[str, str] = {}
+    payload: bool = False
 
 
 class KafkaSink(Settings, frozen=True):
@@ -106,6 +110,7 @@ class KafkaSink(Settings, frozen=True):
     key: The record's key, in which `{NAME}` stands for a value.
     options: Further librdkafka settings, such as `security.protocol`.
     password_file: A file with the value of `sasl.password`.
+    payload: true makes the original payload of an MQTT message the record's value, in place of the attributes.
     """
 
     servers: Annotated[str, Meta(min_length=1)]
@@ -113,6 +118,7 @@ class KafkaSink(Settings, frozen=True):
     key: str = "{publisher}"
     options: dict[str, str | int | float | bool] = {}
     password_file: str | None = None
+    payload: bool = False
 
 
 class Sink(Settings, frozen=True):
@@ -139,6 +145,10 @@ class Sink(Settings, frozen=True):
     def kind(self) -> str:
         """The key of the destination, such as "webhook"."""
         return next(key for key in DESTINATIONS if getattr(self, key) is not None)
+
+    @property
+    def sends_payload(self) -> bool:
+        return any(one is not None and one.payload for one in (self.webhook, self.postgres, self.kafka))
 
     @property
     def subscription(self) -> str:
@@ -181,7 +191,11 @@ def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
         yield ("webhook",), "needs at most one of proxy and proxy_file"
     if sink.webhook is not None and set(sink.webhook.accepted_statuses) & set(sink.webhook.refused_statuses):
         yield ("webhook", "refused_statuses"), "has a status that is also in accepted_statuses"
+    if sink.webhook is not None and sink.webhook.payload and sink.webhook.format != "json":
+        yield ("webhook", "payload"), "needs the format json"
     if sink.postgres is not None:
+        if sink.postgres.payload and "payload" in sink.postgres.columns:
+            yield ("postgres", "columns", "payload"), "is the column of the original payload, because `payload` is true"
         parts = sink.postgres.table.split(".")
         if len(parts) > 2 or not all(map(_is_sql_name, parts)):
             yield ("postgres", "table"), f"must be TABLE or SCHEMA.TABLE, each of 1 to {_SQL_NAME_BYTES} bytes"

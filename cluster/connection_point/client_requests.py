@@ -184,6 +184,8 @@ class ClientRequests:
                 parts.login.renew(connection, session, token)
             case frames.Pong():
                 parts.connections.pong(connection, session)
+            case frames.Progress():
+                parts.folds.forwarders.reported(connection, session, frame)
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)

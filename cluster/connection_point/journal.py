@@ -197,6 +197,13 @@ class RemoveWithdrawal(NamedTuple):
     sequence: int
 
 
+class SaveBirth(NamedTuple):
+    """Save the aliases and types that a Sparkplug birth message has declared. An empty `record` deletes them."""
+
+    key: bytes
+    record: bytes
+
+
 class DeadLetter(NamedTuple):
     """Append a JSON line to the dead-letter file. The line is synced before the rest of the batch."""
 
@@ -218,7 +225,7 @@ OfSession = (
     | DiscardAside
 )
 OfValid = SaveValid | RemoveValid | SaveWithdrawal | RemoveWithdrawal
-Write = OfSession | OfValid | Took | RemovePublisher | SaveListening | DeadLetter
+Write = OfSession | OfValid | Took | RemovePublisher | SaveListening | SaveBirth | DeadLetter
 
 
 class SavedSession(NamedTuple):
@@ -247,6 +254,8 @@ class Recovered(NamedTuple):
     """The records of withdrawn retained publications, from oldest to newest."""
     listening_us: int = 0
     """When the connection point last recorded that it was alive, in microseconds since 1970; 0 if never."""
+    births: list[SaveBirth] = []  # noqa: RUF012
+    """The declarations of Sparkplug birth messages, ordered by key."""
 
 
 class Journalled(Protocol):

@@ -22,12 +22,14 @@ from cluster.connection_point.clients.sdk_endpoint import ForwardingSdkEndpoint,
 from cluster.connection_point.clients.turns import Turns
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.inspection.session_totals import SessionTotals
+from cluster.connection_point.journal import SaveBirth
 from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.connection_point.records import Connection
 from cluster.connection_point.reloading import Reloading, with_own_limits
+from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
@@ -49,6 +51,7 @@ from cluster.messages import (
     JournalRestored,
     LaneDown,
     LaneUp,
+    Log,
     PastRead,
     Received,
     Send,
@@ -122,6 +125,14 @@ class ConnectionPoint:
             parts.login,
             parts.validity,
             self._turns,
+            AlarmEndings(
+                parts.clock,
+                parts.membership,
+                parts.validity.store,
+                parts.detached_publishers,
+                config.client_limits.attributes,
+            ),
+            self._may_end_alarms,
         )
         self._view_changes = ViewChanges(parts)
         self._peer_messages = PeerMessages(
@@ -191,6 +202,7 @@ class ConnectionPoint:
                 parts.session_sender.restore()
                 parts.session_receiver.restore()
                 parts.validity.restore(memory, now_us)
+                parts.payloads.sparkplug.restore(one.record for one in memory.births)
             case _:
                 pass
         if self._mqtt.pending:
@@ -246,6 +258,9 @@ class ConnectionPoint:
         if parts.interest.is_busy:
             parts.interest.step()
         parts.client_departure.step()
+        if parts.payloads.sparkplug.changes:
+            for key, record in parts.payloads.sparkplug.take_changes():
+                parts.journal.write(SaveBirth(key, record))
         batch = parts.journal.take()
         if batch is not None:
             self._out.append(batch)
@@ -258,6 +273,12 @@ class ConnectionPoint:
         view = self._membership.view
         is_member = view is not None and self._membership.slot in view.connection_points
         return is_member and not self._membership.recovering and not self.parts.login.stops
+
+    def _may_end_alarms(self) -> bool:
+        """Return whether a publication would reach the durable sessions, which a start has to register again."""
+        parts = self.parts
+        is_registering = parts.publication_intake.credit.is_held and bool(parts.changes.in_flight)
+        return self._may_publish_events() and parts.availability.may_serve and not is_registering
 
     def _retire(self, epoch: int) -> None:
         """Finish a change of the cluster view. If it removes this connection point, flush all pending messages."""
@@ -312,6 +333,8 @@ class ConnectionPoint:
         parts.interest.tick(former_ms)
         self._mqtt.tick(now_ms, now_ms - former_ms)
         self._totals.tick(now_ms - former_ms)
+        for notice in parts.payloads.losses.take_notices():
+            self._out.append(Log(notice))
 
     def _gone(self, connection: Connection) -> None:
         """Clean up after a closed connection. Its session ends too, unless the session is durable."""

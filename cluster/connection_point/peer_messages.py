@@ -77,7 +77,7 @@ from cluster.messages import (
 )
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
-from cluster.messages.relay import SharedRuleSkipped
+from cluster.messages.relay import FindProgress, FoundProgress, SharedRuleSkipped
 from cluster.view import view_of
 from cluster.wire.frames import Bye
 
@@ -261,6 +261,8 @@ class PeerMessages:
                 parts.interest.received(sender, content)
             case SharedRuleSkipped():
                 parts.folds.notices.received(content)
+            case FindProgress() | FoundProgress():
+                parts.folds.forwarders.received(content)
             case HandFolds():
                 parts.fold_moves.receive(sender, content)
             case FoldsTaken():

@@ -101,6 +101,9 @@ class Connection:
 
     The Pong proves that the client has read that acknowledgement.
     """
+    reports_progress: bool = False
+    owes_progress: bool = False
+    """Whether an AskProgress frame is unanswered."""
     traces: tuple[Trace, ...] = ()
     """The running traces of this client."""
     abort_reason: str = ""

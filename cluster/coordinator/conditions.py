@@ -223,12 +223,15 @@ class ConditionKeeper:
         shared = self._shared
         started_ms, self._started_ms = self._started_ms, {}
         load: dict[Peer, int] = {}
+        serving = [peer for peer in self._connection_points() if shared.records[peer].accepts_clients]
         for one in list(self._list.by_name.values()):
             if one.is_stopped or shared.sessions.kept_at(PUBLISHER_PREFIX + one.name):
                 continue
             if one.state == "running":
                 self._list.reported(ConditionReport(one.name, one.generation, "lost"))
                 self._distribute()
+            elif one.restarted and any(shared.records[peer].conditions_version < one.generation for peer in serving):
+                continue  # the ends of the former version's alarms must precede the new results
             elif one.generation in started_ms and shared.now_ms - started_ms[one.generation] < START_AGAIN_MS:
                 self._started_ms[one.generation] = started_ms[one.generation]
             elif load := load or self._sessions_by_home():

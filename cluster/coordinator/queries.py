@@ -251,7 +251,8 @@ def _joined_usage(missing: list[str], answers: list[Document]) -> Document:
 def _joined_payloads(missing: list[str], answers: list[Document]) -> Document:
     samples = sorted((one for answer in answers for one in answer["samples"]), key=lambda one: one["topic"])
     counts = {name: sum(answer[name] for answer in answers) for name in ("unread", "skipped_values")}
-    return {**counts, "samples": samples, "missing": missing}
+    incomplete = sorted((one for answer in answers for one in answer["incomplete"]), key=lambda one: one["topic"])
+    return {**counts, "samples": samples, "incomplete": incomplete, "missing": missing}
 
 
 def _joined_clients(request: ClientsRequest, missing: list[str], answers: list[Document]) -> Document:

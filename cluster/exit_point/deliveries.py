@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from cluster.exit_point.handover import Waiting
 from cluster.exit_point.join import Joined, join
 from cluster.exit_point.small_join import small_join
 from cluster.messages import Deliver, Result, Run
 
 _can_wait = attrgetter("can_wait")
+_split = attrgetter("split")
 
 
 def deliveries(
@@ -43,7 +46,13 @@ def deliveries(
             pending = owed[at][2]
             pending.waits += 1
             pending.handed += 1
-    return sum(matched.values()), deliver_messages(runs, merged, new_tokens(waiting))
+    messages = deliver_messages(runs, merged, new_tokens(waiting))
+    if any(map(_split, runs)):
+        messages = [
+            (slot, replace(message, splits=tuple(runs[at] for at in part.runs if runs[at].split)))
+            for part, (slot, message) in zip(parts, messages, strict=True)
+        ]
+    return sum(matched.values()), messages
 
 
 def joined(runs: list[Run], results: Sequence[Result], skipped: Collection[int]) -> Joined:

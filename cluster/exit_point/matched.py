@@ -6,6 +6,7 @@ decodes a record into rows.
 
 from __future__ import annotations
 
+import sys
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol
@@ -16,7 +17,7 @@ import numpy as np
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
-from cluster.wire.content import CONTENT, CONTINUED
+from cluster.wire.content import CONTENT, CONTINUED, content_attributes, take_content
 from cluster.wire.results import PER_SEPARATOR, SCOPE_ATTRIBUTE
 
 FEW = 64
@@ -26,12 +27,19 @@ FEW = 64
 _decode = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 
 
-def stored_attributes(publication: bytes) -> dict[str, bool | int | float | str | None]:
-    """Decode a publication's attributes, dropping the raw MQTT content, which would duplicate them.
+def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[str, bool | int | float | str | None]:
+    """Decode a publication's attributes, and drop the raw MQTT content unless `with_payload` is set.
 
     A condition's result keeps `PER_ATTRIBUTE`, without which a replay could not grant access to it by key.
     """
     attributes = _decode(publication)
+    if with_payload and type(text := attributes.get(CONTENT)) is str and not text.startswith(PER_SEPARATOR):
+        if CONTINUED not in attributes and '"expires_s"' not in text:
+            return attributes
+        # Readers hide one attribute, so the pieces are joined. An expiry would make a replay skip the message.
+        if (content := take_content(attributes)) is None:
+            return attributes
+        return {**content_attributes(msgspec.structs.replace(content, expires_s=None), sys.maxsize), **attributes}
     if CONTENT in attributes and not (
         SCOPE_ATTRIBUTE in attributes and str(attributes[CONTENT]).startswith(PER_SEPARATOR)
     ):

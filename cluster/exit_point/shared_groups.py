@@ -5,7 +5,8 @@ first to see all matches. It keeps no state, since the matchers' results identif
 
 Connected members are preferred. Rendezvous hashing decides among them, so a retransmitted publication reaches the same
 member; round-robin would need a counter that survives crashes. For a condition's result, members that subscribe to the
-result and may receive it take precedence, because the connection point would drop it for any other.
+result and may receive it take precedence, because the connection point would drop it for any other. All readings
+of a split message rank the members alike, so that one member gets the message.
 
 `keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
 """
@@ -52,7 +53,8 @@ def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMe
             if first + offset in found:
                 payload, clients = found[first + offset]
                 result = _attributes(payload) if is_result and clients else None
-                _choose(clients, sharing, members, _mixed(seed + run.first_sequence + offset & _MASK), result)
+                sequence = run.first_sequence + (0 if run.split else offset)
+                _choose(clients, sharing, members, _mixed(seed + sequence & _MASK), result)
         first += run.count
 
 
@@ -121,7 +123,11 @@ def chosen_hits(
         for hit, payload in zip(of_results.tolist(), payloads(place[of_results]), strict=True):
             if not _takes(listed[member[hit]], _attributes(payload)):
                 rank[hit] -= 2
-    draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence_of[place].astype(U64))
+    sequence = sequence_of[place].astype(U64)
+    if any(one.split for one in runs):
+        firsts = np.array([one.first_sequence if one.split else 0 for one in runs], U64)[run]
+        sequence = np.where(firsts, firsts, sequence)
+    draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `_mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = _mixed(draw ^ name)

@@ -32,6 +32,7 @@ docs/reference/rules.md for the language.
     table              holds a rule's rows, and charges them to a memory budget
     clocks             the clock of one key, and the detection of steps of the broker's clock
     event_time         runs a rule on the readings' own timestamps, with one watermark per key
+    forwarded          runs a rule on readings that a gateway or link delivers late
     fold               runs a rule: keys, timers and the clock
     trial              runs a rule on recorded readings, without a cluster
     records            persists rule state incrementally

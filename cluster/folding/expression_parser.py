@@ -193,7 +193,7 @@ class ExpressionParser(Parser[Node]):
             return Placed(self._builtin())
         left = self._arithmetic(depth)
         kind = self.tokens[self.at][0]
-        if kind in TESTS and isinstance(left, ValueNode):
+        if self.operator in TESTS and isinstance(left, ValueNode):
             self._count_predicate(position)
             negated, predicate = self._test(TESTED)
             return Negated(Tested(left, predicate)) if negated else Tested(left, predicate)

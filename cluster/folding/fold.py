@@ -11,6 +11,8 @@ There are three time modes:
     ordered   readings are buffered until the clock reaches them, and processed by (time, publisher, instance, sequence)
     at        the timestamp comes from an attribute, and each key has its own clock (`event_time.py`)
 
+Without `at`, a reading's timestamp is the time at which the first broker accepted it; see `forwarded.py`.
+
 The connection point calls `take` with each matching publication and `advance` with the time. It stops the clock while
 matches cannot be delivered. Callers use wall-clock time. Internally the rule uses *rule time*, which is wall-clock time
 minus the steps of the wall clock, so that setting the clock neither fires nor delays a timer.
@@ -18,10 +20,10 @@ minus the steps of the wall clock, so that setting the clock neither fires nor d
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from heapq import heapify, heappop, heappush
 from itertools import chain
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import msgspec
@@ -30,6 +32,7 @@ from cluster.errors import RefusedError
 from cluster.folding.clocks import ASSUMED, KeyClock
 from cluster.folding.condition import ConditionRule
 from cluster.folding.event_time import BUFFERED_SIZE, EventTime, timestamp_us
+from cluster.folding.forwarded import NO_OUTAGES, ForwardedKeys, Timeline, forwarded_us
 from cluster.folding.keys import Key, key_of_values
 from cluster.folding.needs import ValueCheck, alarms_on_absence, key_needs, unfit_name
 from cluster.folding.only import OnlyRule
@@ -47,6 +50,7 @@ from cluster.folding.top import TopRule
 from cluster.folding.windows import NEVER
 from cluster.language.context import NO_CONTEXT, Context
 from cluster.language.tree import Scalar
+from cluster.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.wire.content import CONTENT
 
 FOLD_SIZE, CHARACTER_SIZE = 1500, 70
@@ -54,9 +58,9 @@ FOLD_SIZE, CHARACTER_SIZE = 1500, 70
 TIMER_SLACK = 64
 """A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * scheduled keys + this number."""
 ONE_KEY = key_of_values(())
-FORMAT = 3
+FORMAT = 4
 """The format of stored rule state. In format 1, all keys of a rule with `at` shared one clock. Format 2 had only the
-latest outage.
+latest outage, and format 3 no timelines.
 """
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any])
@@ -80,6 +84,8 @@ class FoldState(msgspec.Struct, array_like=True):
     """The event time of each key, for a rule with `at`."""
     earlier_pauses: list[tuple[int, int]] = []
     """The outages before `pause`, oldest first."""
+    timelines: dict[Key, Timeline] = {}
+    """The keys with forwarded readings, for a rule without `at`."""
 
     @property
     def outages(self) -> Outages:
@@ -150,6 +156,8 @@ class Fold:
         """Discard the state, and release its share of the memory budget."""
         self.table.close()
         self._event_time = None if self.query.at is None else EventTime(self.query, self.table)
+        self._forwarded = ForwardedKeys(self.query, self.table)
+        self.timelines = self._forwarded.timelines
         self._timers: list[tuple[int, Key]] = []
         """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
@@ -238,26 +246,33 @@ class Fold:
 
     def time_of(self, arrival: Arrival) -> int:
         """Return the time by which the rule orders a reading: its timestamp with `at`, else its acceptance time."""
+        attributes = _attributes.decode(arrival.payload)
         if self.query.at is None:
-            return arrival.time_us
-        return timestamp_us(_attributes.decode(arrival.payload).get(self.query.at)) or 0
+            return forwarded_us(arrival, attributes) or arrival.time_us
+        return timestamp_us(attributes.get(self.query.at)) or 0
 
     def current(self) -> list[RuleResult]:
         """Return results that restate the current state, such as active alarms, with new sequence numbers."""
-        found = (self.table.keyed(key, self._rule.current(row)) for key, row in self.rows.items())
+        found = (self._results_of(key, self._rule.current(row)) for key, row in self.rows.items())
         return self._numbered([one for results in found for one in results])
+
+    def _results_of(self, key: Key, results: list[RuleResult]) -> list[RuleResult]:
+        return self._forwarded.in_rule_time(key, self.table.keyed(key, results), self._skew_us)
 
     def describe(self, key: Key, now_us: int) -> str:
         """Describe a key's state for a user who asks why the rule emitted nothing. Take `key` from `last_key`."""
         now_us -= self._skew_us
         buffered = sum(one[5] == key for one in self._waiting)
+        now_us = self._time_of(key, now_us)
         if self._event_time is not None:
-            now_us, buffered = self._event_time.time_of(key, now_us), self._event_time.buffered(key)
+            buffered = self._event_time.buffered(key)
         row = self.rows.get(key)
         waiting = f"{buffered:,} readings of its key are buffered, to be processed in time order"
         if buffered and row is None:
             return waiting
         state = self._rule.describe(row or self._rule.new(now_us), now_us)
+        if self._forwarded.waits(key):
+            state += f"; its timers wait until {self.timelines[key].forwarder!r} has delivered its backlog"
         return f"{state}; {waiting}" if buffered else state
 
     # Time ----------------------------------------------------------------------------------------------------------
@@ -278,6 +293,25 @@ class Fold:
         return self._numbered(results)
 
     @property
+    def awaited(self) -> Collection[str]:
+        """The gateways and links for whose progress a timer waits."""
+        return self._forwarded.waiting.keys()
+
+    def confirm(self, forwarder: str, until_us: int) -> list[RuleResult]:
+        """Fire the timers that wait for a gateway or link, which has delivered everything up to `until_us`."""
+        buffered = {one[5] for one in self._waiting}
+        results: list[RuleResult] = []
+        for key in [key for key in self._forwarded.waiting.get(forwarder, ()) if key not in buffered]:
+            results += self._forwarded.confirm(key, until_us, self._skew_us)
+            self._schedule(key)
+        return self._numbered(sorted(results, key=attrgetter("at_us")))
+
+    def finish(self, clock_us: int) -> list[RuleResult]:
+        """Like `advance`, at the end of a recording, when no backlog can follow."""
+        results = self.advance(clock_us)
+        return results + [one for forwarder in list(self.awaited) for one in self.confirm(forwarder, clock_us)]
+
+    @property
     def due_us(self) -> int:
         """The earliest wall-clock time at which `advance` may have work to do."""
         due_us = min(self._timers[0][0], self._sweep_us) if self._timers else self._sweep_us
@@ -294,7 +328,7 @@ class Fold:
             return
         if grace_us > 0 and self._event_time is None:
             for key, row in self.rows.items():
-                if self._rule.postpone_silence(row, grace_us):
+                if key not in self.timelines and self._rule.postpone_silence(row, grace_us):
                     self.table.rewrite(key)
         if self._event_time is not None or length_us < 0:
             self.step(length_us)
@@ -310,9 +344,11 @@ class Fold:
             self._skew_us = self._former_skew_us = self._skew_us + length_us
             self._stall_us = None
             self.clock_us = min(self.clock_us, end_us - self._skew_us)
+            self._adjust_forwarded(lag_us=grace_us)
             return
+        self._adjust_forwarded(lag_us=grace_us + length_us)
         for key, row in self.rows.items():
-            if self._rule.postpone(row, length_us):
+            if key not in self.timelines and self._rule.postpone(row, length_us):
                 self.table.rewrite(key)
 
     def _set_outages(self, outages: Outages) -> None:
@@ -335,6 +371,14 @@ class Fold:
             # Periods stay aligned with the wall clock, so a step forward ends them. After a step back, whole periods
             # are repeated, so that the rule does not stall until the wall clock has caught up.
             self._skew_us = min(self._skew_us + round(by_us / period) * period, 0)
+        # After a step back, the forwarded keys would otherwise stand still until the wall clock has caught up.
+        self._adjust_forwarded(shift_us=self._skew_us - self._former_skew_us if by_us < 0 else 0)
+
+    def _adjust_forwarded(self, *, shift_us: int = 0, lag_us: int = 0) -> None:
+        """Add to the timelines of the forwarded keys, and schedule their timers by the current skew."""
+        for key, one in self.timelines.items():
+            self._forwarded.put(key, Timeline(one.forwarder, one.shift_us + shift_us, one.lag_us + lag_us))
+            self._schedule(key)
 
     def hold(self, until_us: int) -> None:
         """Pause the clocks of idle keys until `until_us`.
@@ -362,7 +406,11 @@ class Fold:
             if self._scheduled.get(key) != due_us:
                 continue
             del self._scheduled[key]
-            if self._due_of(key) <= due_us:
+            if self._due_of(key) > due_us:
+                pass
+            elif key in self.timelines:
+                results += self._forwarded.fire(key, due_us, self._skew_us)
+            else:
                 results += self.table.fire(key) if self._event_time is None else self._event_time.advance(key, due_us)
             self._schedule(key)
         return results
@@ -371,6 +419,11 @@ class Fold:
         self, key: Key, at_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool
     ) -> list[RuleResult]:
         """Update the key's state with a reading that has no timestamp of its own, and return the results."""
+        may_be_forwarded = EDGE_TIME in attributes or ORIGIN_TIME in attributes
+        if key in self.timelines or (may_be_forwarded and forwarded_us(arrival, attributes) is not None):
+            results = self._forwarded.take(key, arrival, attributes, at_us, self.clock_us, self._skew_us)
+            self._schedule(key)
+            return results
         fire_until_us = -NEVER
         if not self._rule.by_clock:
             row = self.rows.get(key)
@@ -382,6 +435,8 @@ class Fold:
     def _due_of(self, key: Key) -> int:
         if self._event_time is not None:
             return self._event_time.due_us(key)
+        if key in self.timelines:
+            return self._forwarded.due_us(key, self._skew_us)
         row = self.rows.get(key)
         return NEVER if row is None else row.due_us
 
@@ -404,7 +459,8 @@ class Fold:
         """
         self._sweep_us = clock_us + self.limits.forget_us // 8
         if self._event_time is None:
-            active = [(key, row.time_us) for key, row in self.rows.items()]
+            lags = {key: one.lag_us for key, one in self.timelines.items()}
+            active = [(key, row.time_us + lags.get(key, 0)) for key, row in self.rows.items()]
         else:
             active = [(key, clock.arrived_us) for key, clock in self.clocks.items()]
         results: list[RuleResult] = []
@@ -413,18 +469,21 @@ class Fold:
             if idle_us < self.limits.forget_us:
                 break
             row = self.rows.get(key)
-            if self._due_of(key) != NEVER or (row is not None and not self._rule.is_evictable(row)):
+            has_timer = self._due_of(key) != NEVER or self._forwarded.waits(key)
+            if has_timer or (row is not None and not self._rule.is_evictable(row)):
                 continue
             retention_us = 0 if row is None else self._rule.retention_us(row)
             if retention_us == NEVER and self._per is not None and self.table.is_half_full:
-                results += self.table.keyed(key, [RuleResult("forgotten", self._time_of(key, clock_us))])
+                results += self._results_of(key, [RuleResult("forgotten", self._time_of(key, clock_us))])
             elif retention_us > idle_us:
                 continue
             self._remove(key)
         return results
 
     def _time_of(self, key: Key, now_us: int) -> int:
-        return now_us if self._event_time is None else self._event_time.time_of(key, now_us)
+        if self._event_time is None:
+            return now_us - self._forwarded.offset_us(key, self._skew_us)
+        return self._event_time.time_of(key, now_us)
 
     def retire(self, device: Mapping[str, Scalar], now_us: int) -> list[RuleResult]:
         """Delete the state of the device with these attribute values, and return the results, starting with "retired".
@@ -443,12 +502,14 @@ class Fold:
             at_us = max(self._time_of(key, now_us - self._skew_us), -NEVER if row is None else row.time_us)
             if not rest:
                 gone.add(key)
-                self._remove(key)
                 found = [RuleResult("retired", at_us, values={**device, "state": one}) for one in _states(self.query)]
-                results += self.table.keyed(key, found)
+                results += self._results_of(key, found)
+                self._remove(key)
             elif row is not None and (changes := self._rule.retire(row, rest, at_us)) is not None:
-                results += self.table.keyed(key, changes)
+                results += self._results_of(key, changes)
                 self.table.changed(key)
+                if key not in self.rows:
+                    self._forwarded.remove(key)
                 self._schedule(key)
         for _, _, _, _, arrival, key in self._waiting:
             if key in gone:
@@ -462,6 +523,7 @@ class Fold:
             self.table.remove(key)
         if self._event_time is not None:
             self._event_time.remove(key)
+        self._forwarded.remove(key)
         self._scheduled.pop(key, None)
 
     def _numbered(self, results: list[RuleResult]) -> list[RuleResult]:
@@ -501,7 +563,9 @@ class Fold:
 
     def encoded(self) -> bytes:
         """Serialise the whole state, for `restore`."""
-        state = msgspec.structs.replace(self.head(), rows=self.rows, waiting=self.waiting(), clocks=self.clocks)
+        state = msgspec.structs.replace(
+            self.head(), rows=self.rows, waiting=self.waiting(), clocks=self.clocks, timelines=self.timelines
+        )
         return msgspec.msgpack.encode(state)
 
     def restore(self, state: bytes) -> None:
@@ -526,6 +590,8 @@ class Fold:
         for key, row in found.rows.items():
             row.size = 0
             self.table.keep(key, row)
+        for key in filter(self.rows.__contains__, found.timelines):
+            self._forwarded.put(key, found.timelines[key])
         for own_us, one in found.waiting:
             attributes = _attributes.decode(one.payload)
             own_key = self._key_of(one, attributes)
@@ -553,10 +619,10 @@ class Fold:
         The replay uses the limits that applied originally. Its results were already emitted, and are dropped.
         """
         rule = _rule_of(self.query, FoldLimits(parts=found.parts), self._context)
-        rule.set_outages(self._rule.outages)
         try:
             for key, taken in steps.items():
                 row = found.rows[key]
+                rule.set_outages(NO_OUTAGES if key in found.timelines else self._rule.outages)
                 for at_us, arrival in taken:
                     row.time_us = max(row.time_us, at_us)
                     if arrival is None:

@@ -1,15 +1,20 @@
-"""Finds rule expressions that can never be true, such as `temp - last(temp) > 5`.
+"""Finds valid filters and rules that can never work, such as `topic == "air/#"` or `when temp - last(temp) > 5`.
 
-The broker accepts such a rule, and returns the hint as a warning. The analysis is incomplete but never wrong. It writes
+The broker accepts them, and the hints are warnings. The analysis of rules is incomplete but never wrong. It writes
 each comparison as a linear combination, and uses what is known about functions that include the current reading:
 `last(x)` equals x, `max(x)` is at least x, and `min(x)` is at most x.
 """
 
 from __future__ import annotations
 
+import difflib
 import math
+from collections.abc import Collection, Iterator
 from fractions import Fraction
 
+from msgspec.structs import replace
+
+from cluster.errors import FilterError
 from cluster.folding import expression
 from cluster.folding.expression import (
     Absolute,
@@ -21,17 +26,133 @@ from cluster.folding.expression import (
     ConditionNode,
     Constant,
     HowMany,
+    LastTold,
     LastValue,
+    Negated,
+    NotTrue,
+    Placed,
     PresentValue,
+    Tested,
     ValueNode,
 )
 from cluster.folding.printer import expression_text
 from cluster.folding.query import Query
-from cluster.language.printer import name_text
+from cluster.folding.subscription import read_subscription
+from cluster.language import tree
+from cluster.language.context import names_of, widest
+from cluster.language.filter import read_filter
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normalise import normal_form
+from cluster.language.patterns import MATCHES, topic_pattern_fault
+from cluster.language.printer import literal_text, name_text, text_of
+from cluster.language.text import template_of_text
+from cluster.language.tree import Comparison, Membership, StringMatch, Tree
+from cluster.wire.results import NAME_ATTRIBUTE
 
 Linear = dict[ValueNode | None, Fraction]
 """The nonzero coefficients of a linear combination, by term. The constant is stored under None."""
 _FLIPPED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "==", "!=": "!="}
+
+
+def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
+    """Return the warnings about a valid filter and its optional rule.
+
+    Args:
+        conditions: The names of the conditions that exist, or None if they are not known.
+    """
+    written, rule = read_subscription(text, WIDEST_LIMITS)
+    is_json = written.startswith("{")
+    filter = read_filter(written, WIDEST_LIMITS).tree if is_json else template_of_text(written, WIDEST_LIMITS)
+    hints = filter_hints(filter, conditions)
+    if rule is not None and (hint := never_true(rule) or _stuck_alarm(widest(filter), rule)):
+        hints.append(hint)
+    return hints
+
+
+def filter_hints(filter: Tree, conditions: Collection[str] | None = None) -> list[str]:
+    """Return the warnings about topic wildcards outside `matches`, and about conditions that do not exist."""
+    hints = [
+        f"{text_of(node)} takes + and # literally; for a pattern, write: topic matches {literal_text(text)}"
+        for node, text in _sought(filter, "topic")
+        if not {"+", "#"}.isdisjoint(text.split("/")) and not topic_pattern_fault(text)
+    ]
+    for node, name in _sought(filter, NAME_ATTRIBUTE):
+        if conditions is not None and not (isinstance(node, StringMatch) or name in conditions or name[:1] == "$"):
+            near = "".join(f" (did you mean {one!r}?)" for one in difflib.get_close_matches(name, conditions, 1))
+            hints.append(f"no condition {name!r} is defined{near}, so the filter gets none of its results")
+    return hints
+
+
+def _sought(filter: Tree, attribute: str) -> Iterator[tuple[Tree, str]]:
+    """Yield each predicate that looks for a text in an attribute, with that text. `matches` is left out."""
+    for node, _ in tree.walk(filter):
+        if isinstance(node, Comparison) and node.operator in ("==", "!="):
+            values: tuple[object, ...] = (node.value,)
+        elif isinstance(node, Membership):
+            values = node.values
+        elif isinstance(node, StringMatch) and node.operator != MATCHES:
+            values = (node.text,)
+        else:
+            continue
+        if node.attribute == attribute:
+            yield from ((node, one) for one in values if isinstance(one, str))
+
+
+def _stuck_alarm(filter: Tree, query: Query) -> str:
+    """Return a hint if an alarm can never start or never end. Otherwise ""."""
+    if query.when is None:
+        return ""
+    when = expression_text(query.when)
+    if _needs_told(query.when):
+        return f"{when} is never true: told() has no value before the alarm's first result; use previous(), or `only`"
+    if not _admits(filter, query.when, True):
+        return f"the alarm can never start: the filter admits no reading for which {when} is true"
+    end, outcome = (query.when, False) if query.until is None else (query.until, True)
+    if end != AllOf(()) and not _admits(filter, end, outcome):
+        return (
+            f"the alarm can never end: the filter admits no reading for which {expression_text(end)} is "
+            f"{str(outcome).lower()}; the filter must also match normal readings"
+        )
+    return ""
+
+
+def _needs_told(node: expression.Node) -> bool:
+    """Return whether an expression cannot be true while `told` is unknown."""
+    if isinstance(node, AllOf | AnyOf):
+        return (any if isinstance(node, AllOf) else all)(map(_needs_told, node.operands))
+    if isinstance(node, Negated):
+        return isinstance(node.operand, Compared) and _needs_told(node.operand)
+    return isinstance(node, Compared) and any(isinstance(one, LastTold) for one in expression.walk(node))
+
+
+def _admits(filter: Tree, node: ConditionNode, outcome: bool) -> bool:
+    """Return False if an expression is shown not to have this outcome for any reading that matches the filter."""
+    try:
+        normal_form(tree.all_of([filter, _readings_with(node, outcome)]))
+    except FilterError as error:
+        return error.limit is not None
+    return True
+
+
+def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
+    """Return a filter that matches at least the readings for which an expression can have this outcome."""
+    if isinstance(node, AllOf | AnyOf):
+        join = tree.all_of if isinstance(node, AllOf) == outcome else tree.any_of
+        return join([_readings_with(one, outcome) for one in node.operands])
+    if isinstance(node, Negated) or (isinstance(node, NotTrue) and not outcome):
+        return _readings_with(node.operand, not outcome)
+    match node:
+        case Compared(operator, PresentValue(name), Constant(value)):
+            predicate: tree.Predicate = Comparison(name, operator, value)
+        case Compared(operator, Constant(value), PresentValue(name)):
+            predicate = Comparison(name, _FLIPPED[operator], value)
+        case Tested(PresentValue(name), test):
+            predicate = replace(test, attribute=name)
+        case Placed(predicate):
+            pass
+        case _:  # it depends on earlier readings, or on arithmetic
+            return tree.EVERYTHING
+    return tree.EVERYTHING if names_of(predicate) else predicate if outcome else tree.Not(predicate)
 
 
 def never_true(query: Query) -> str:

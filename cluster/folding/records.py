@@ -5,6 +5,7 @@ A record is (key, part, bytes). The first byte of the key is the record type:
     HEAD      the rule's text, clock and result count
     ROW       part 0 is a snapshot of one key's state; parts 1, 2, ... log the inputs applied since
     CLOCK     one key's event time, for a rule with `at`
+    TIMELINE  the timeline of one key with forwarded readings
     WAITING   a reading in a reorder buffer
 
 A small row is rewritten on every change. For a large row, such as a window of 10,000 values, only the inputs (*steps*:
@@ -21,11 +22,12 @@ import msgspec
 
 from cluster.folding.clocks import KeyClock
 from cluster.folding.fold import FORMAT, Fold, FoldState
+from cluster.folding.forwarded import Timeline
 from cluster.folding.keys import Key
 from cluster.folding.rows import Arrival
 from cluster.folding.table import AnyRow, FoldChanges, RowStep
 
-HEAD, ROW, CLOCK, WAITING = b"h", b"r", b"t", b"w"
+HEAD, ROW, CLOCK, TIMELINE, WAITING = b"h", b"r", b"t", b"u", b"w"
 SMALL_ROW_BYTES = 512
 """A key's state up to this size is always rewritten as a whole, without a log of inputs."""
 MAX_STEPS = 1000
@@ -37,6 +39,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _head = msgspec.msgpack.Decoder(FoldState).decode
 _row = msgspec.msgpack.Decoder(AnyRow).decode
 _clock = msgspec.msgpack.Decoder(KeyClock).decode
+_timeline = msgspec.msgpack.Decoder(Timeline).decode
 _steps = msgspec.msgpack.Decoder(list[RowStep]).decode
 _waiting = msgspec.msgpack.Decoder(tuple[int, Arrival]).decode
 
@@ -59,7 +62,9 @@ class FoldRecorder:
     def __init__(self, fold: Fold) -> None:
         self._fold = fold
         waiting: dict[Arrival, int | None] = {one: at for at, one in fold.waiting()}
-        self._changes = fold.table.changes = FoldChanges(dict.fromkeys(fold.rows), waiting, dict.fromkeys(fold.clocks))
+        self._changes = fold.table.changes = FoldChanges(
+            dict.fromkeys(fold.rows), waiting, dict.fromkeys(fold.clocks), dict.fromkeys(fold.timelines)
+        )
         self._large: dict[Key, _LargeRow] = {}
         self._head = b""
 
@@ -81,6 +86,8 @@ class FoldRecorder:
                 state.waiting.append(_waiting(data))
             elif kind == CLOCK:
                 state.clocks[name] = _clock(data)
+            elif kind == TIMELINE:
+                state.timelines[name] = _timeline(data)
             elif part:
                 steps.setdefault(name, []).extend(_steps(data))
             else:
@@ -91,6 +98,7 @@ class FoldRecorder:
         self._changes.rows.clear()
         if state.format == FORMAT:
             self._changes.clocks.clear()
+            self._changes.timelines.clear()
             self._changes.waiting.clear()
         self._large = {name: _LargeRow(0, part=1) for name in steps}
         self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
@@ -127,12 +135,13 @@ class FoldRecorder:
                 records.append((ROW + key, 0, data))
                 if len(data) > SMALL_ROW_BYTES:
                     self._large[key] = _LargeRow(len(data))
-        for key in changes.clocks:
-            clock = self._fold.clocks.get(key)
-            if clock is None:
-                removed.append(CLOCK + key)
-            else:
-                records.append((CLOCK + key, 0, _encode(clock)))
+        if changes.clocks or changes.timelines:
+            kind, times = (CLOCK, self._fold.clocks) if changes.clocks else (TIMELINE, self._fold.timelines)
+            for key in changes.clocks or changes.timelines:  # only a rule with `at` has clocks, and it has no timelines
+                if key in times:
+                    records.append((kind + key, 0, _encode(times[key])))
+                else:
+                    removed.append(kind + key)
         for arrival, own_us in changes.waiting.items():
             key = WAITING + _encode((arrival.time_us, arrival.publisher, arrival.instance, arrival.sequence))
             if own_us is None:
@@ -142,4 +151,5 @@ class FoldRecorder:
         changes.rows.clear()
         changes.waiting.clear()
         changes.clocks.clear()
+        changes.timelines.clear()
         return removed, records

@@ -181,6 +181,14 @@ class Rule:
         """Postpone the key's silence deadline until its next reading, and return whether it had one."""
         return False
 
+    def silence_due_us(self, row: Any) -> int:
+        """Return when the key's silence timer is due, or NEVER."""
+        return NEVER
+
+    def fire_silence(self, row: Any) -> list[RuleResult]:
+        """Fire the key's silence timer alone, even if another timer is due before it."""
+        raise NotImplementedError
+
     def hear(self, row: Any, at_us: int) -> bool:
         """Restart the key's silence timer for a reading that the rule cannot use. Return whether the row changed."""
         return False

@@ -59,6 +59,12 @@ class SilenceRule(Rule):
         row.is_silent, row.due_us = True, NEVER
         return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
+    def silence_due_us(self, row: SilenceRow) -> int:
+        return row.due_us
+
+    def fire_silence(self, row: SilenceRow) -> list[RuleResult]:
+        return self.fire(row, row.due_us)
+
     def postpone(self, row: SilenceRow, by_us: int) -> bool:
         if row.is_silent:
             return False
@@ -124,6 +130,13 @@ class WatchedConditionRule(Rule):
             results += self.silence.fire(row.silence, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return results
+
+    def silence_due_us(self, row: WatchedRow) -> int:
+        return row.silence.due_us
+
+    def fire_silence(self, row: WatchedRow) -> list[RuleResult]:
+        row.due_us = row.condition.due_us
+        return self.silence.fire_silence(row.silence)
 
     def hear(self, row: WatchedRow, at_us: int) -> bool:
         changed = self.silence.hear(row.silence, at_us)

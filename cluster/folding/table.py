@@ -1,6 +1,6 @@
 """Holds a rule's state for each key (its *row*), charges the rows to a memory budget, and logs their changes.
 
-The table has no clock. Its callers, `fold.py` and `event_time.py`, decide at which time a reading or timer applies.
+The table has no clock. Its callers, such as `fold.py`, decide at which time a reading or timer applies.
 
 As a client's memory budget fills, its largest consumers give way first, so that one key cannot starve the others:
 
@@ -62,6 +62,8 @@ class FoldChanges:
     """The timestamp of each reading added to the reorder buffer, or None for a reading removed from it."""
     clocks: dict[Key, None] = field(default_factory=dict)
     """The keys whose event-time clock has changed or was deleted."""
+    timelines: dict[Key, None] = field(default_factory=dict)
+    """The same for the timelines of forwarded keys."""
 
     def step(self, key: Key, at_us: int, arrival: Arrival | None) -> None:
         """Record that a reading, or a timer if `arrival` is None, was applied to a key's state."""

@@ -71,7 +71,7 @@ class Trial:
         fold = self.fold
         has_periods = fold.query.every is not None
         if fold.query.at is None:
-            return fold.advance(NEVER // 2 if has_periods else self._now_us)
+            return fold.finish(NEVER // 2 if has_periods else self._now_us)
         last_us = max((newest_us for newest_us, _ in self._latest.values()), default=0)
         results: list[RuleResult] = []
         for key, clock in list(fold.clocks.items()):

@@ -4,7 +4,7 @@ Python interface:
     index             the `Index` class
     batch             validates and decodes a batch of publications
     hits              the result of matching a batch
-    polygons          verifies polygons after their bounding boxes have matched
+    verifying         verifies the polygons and topic patterns that the compiled code only approximates
     answers           converts hits to the columns of a result message
     memory            reusable buffers for compiled code
     scan              a brute-force reference implementation, for tests

@@ -21,7 +21,7 @@ from cluster.index import kernels, layout, outcomes
 from cluster.index.batch import DecodedBatch
 from cluster.index.hits import HEAD, Found, Hits, empty_hits, joined
 from cluster.index.memory import Memory, ReusableBuffer, address
-from cluster.index.polygons import PolygonFilter, verified, without_polygons
+from cluster.index.verifying import ExactFilter, approximated, verified
 from cluster.language.encoding import decode_normal, encode_normal
 from cluster.language.normal import NUMBER, Kinds, NormalForm
 
@@ -41,7 +41,7 @@ class Index:
         self._m = address(self._view)
         self._rows_per_publication = 4.0
         self._removals = 0
-        self._polygons: dict[int, PolygonFilter] = {}  # by subscription
+        self._exact: dict[int, ExactFilter] = {}  # by subscription
         self._touched: dict[int, int] = {}
         for index, size in enumerate(layout.POOL_SIZES):
             self._set(layout.H_POOL_BYTES + 8 * index, size)
@@ -65,7 +65,7 @@ class Index:
         """
         if not 0 <= subscription < _MODULUS or not 0 <= client < _SIGN:
             raise ValueError(f"subscription {subscription} or client {client} is out of range")
-        normal_form, exact = without_polygons(normal_form)
+        normal_form, exact = approximated(normal_form)
         size = len(normal_form)
         if size > layout.ENCODED_BYTES:
             raise ValueError(f"a normal form of {size} bytes is larger than {layout.ENCODED_BYTES}")
@@ -82,14 +82,14 @@ class Index:
         if outcome == outcomes.TOO_MANY_ATTRIBUTES:
             raise MemoryError("the index knows as many attributes as it can")
         if exact is not None:
-            self._polygons[subscription % _MODULUS] = exact
-        elif self._polygons:
-            self._polygons.pop(subscription % _MODULUS, None)
+            self._exact[subscription % _MODULUS] = exact
+        elif self._exact:
+            self._exact.pop(subscription % _MODULUS, None)
 
     def remove(self, subscription: int) -> bool:
         if not 0 <= subscription < _MODULUS:
             return False
-        self._polygons.pop(subscription, None)
+        self._exact.pop(subscription, None)
         if subscription >= _SIGN:
             subscription -= _MODULUS
         if not kernels.remove(self._m, subscription):
@@ -123,7 +123,7 @@ class Index:
             rows = max(2 * rows, 2 * needed + _ROWS_MIN)
         hits = parts[0] if len(parts) == 1 else joined(parts)
         self._rows_per_publication += 0.25 * (hits.count / count - self._rows_per_publication)
-        return verified(hits, batch, self._polygons) if self._polygons and hits.count else hits
+        return verified(hits, batch, self._exact) if self._exact and hits.count else hits
 
     def fold(self, units: int = _FOLD_UNITS) -> bool:
         """Do optional idle-time maintenance: re-index filters and shrink tables. Return whether more remains.

@@ -8,6 +8,7 @@ more than is wanted, and never less.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import filterfalse
 from typing import Final
 
 from cluster.language.combine import Atoms, member
@@ -17,6 +18,7 @@ from cluster.language.leaves import Draft
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.normal import AnyAtom, Conjunction, Interval, NormalForm, OneOf, Pattern
 from cluster.language.printer import text_of
+from cluster.language.topics import is_topic_test
 from cluster.language.tree import measure
 
 EVERYTHING: Final[NormalForm] = ((),)
@@ -36,7 +38,8 @@ def merged_filter(announcement: NormalForm, forms: Iterable[NormalForm]) -> Norm
     The result omits the tests that the announcement implies, so it is meaningful only for announced readings. It is
     empty if no filter can match, and EVERYTHING if all readings are wanted. Its text fits the default filter limits.
     """
-    conjunctions = [conjunction for form in forms for conjunction in form]
+    # A released edge cannot parse `matches`. The simpler tests beside it select nearly the same topics.
+    conjunctions = [tuple(filterfalse(is_topic_test, conjunction)) for form in forms for conjunction in form]
     if len(conjunctions) > INPUT_MAX or not all(conjunctions):
         return EVERYTHING
     if len(conjunctions) > _EXACT_MAX:

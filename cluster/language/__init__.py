@@ -13,6 +13,7 @@
 
     evaluate        the reference evaluator, with three-valued logic
     patterns        the string operators
+    topics          rewrites topic patterns with simpler operators
     geo             distances and bounding boxes
     polygon         point-in-polygon tests
     polygon_input   reads and validates GeoJSON, WKT and lists of corners

@@ -118,6 +118,10 @@ class Attribute:
         """Match strings against an SQL LIKE pattern: `%` is any substring, `_` is one character, backslash escapes."""
         return Expression(tree.string_match(self._name, "like", pattern))
 
+    def matches_topic(self, pattern: str) -> Expression:
+        """Match strings against an MQTT topic filter, such as `sensors/+/temp`. The text form is `matches`."""
+        return Expression(tree.string_match(self._name, "matches", pattern))
+
     def exists(self) -> Expression:
         """Match if the attribute is present, even if it is null."""
         return Expression(tree.kind_test(self._name, "exists"))

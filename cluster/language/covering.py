@@ -182,7 +182,7 @@ def _contains(outer: Interval, inner: Interval) -> bool:
 
 
 def _pattern_implies(known: Pattern, other: Pattern) -> bool:
-    if known.negated != other.negated or "like" in (known.operator, other.operator):
+    if known.negated != other.negated or not {"like", "matches"}.isdisjoint((known.operator, other.operator)):
         return False
     narrow, wide = (other, known) if known.negated else (known, other)
     return wide.operator in (narrow.operator, "contains") and value_holds(replace(wide, negated=False), narrow.text)

@@ -47,6 +47,8 @@ def _joined(kind: type[And] | type[Or], trees: list[Tree]) -> Tree:
 def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
     tree: Tree
     if isinstance(atom, normal.Kinds):
+        if atom.mask == normal.ANY_KIND & ~normal.ABSENT:
+            return KindTest(atom.attribute, "exists")
         tests: list[Tree] = [KindTest(atom.attribute, word) for bit, word in _TESTS if atom.mask & bit]
         return _joined(Or, tests)
     if isinstance(atom, normal.Interval | normal.StringInterval):

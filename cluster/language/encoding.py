@@ -74,8 +74,7 @@ def _check(form: NormalForm) -> None:
             elif isinstance(atom, Pattern):
                 if atom.operator not in patterns.OPERATORS:
                     raise ValueError(f"operator {atom.operator!r}")
-                if atom.operator == "like":
-                    patterns.check_like(atom.text)
+                patterns.check_pattern(atom.operator, atom.text)
             elif isinstance(atom, Near):
                 numbers = (atom.centre_latitude, atom.centre_longitude, atom.metres)
             elif isinstance(atom, InPolygon):

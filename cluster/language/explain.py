@@ -42,7 +42,7 @@ WORDS = {True: "true", False: "false", None: "unknown"}
 _VALUES = {word: value for value, word in WORDS.items()}
 SHOWN = 100  # longer texts are truncated to this many characters
 _KIND_NAMES = {normal.BOOL: "bool", normal.NUMBER: "number", normal.STRING: "string"}
-_OUTCOMES = {"starts_with": "starts with", "ends_with": "ends with", "contains": "contains", "like": "is like"}
+_OUTCOMES = {"starts_with": "starts with", "ends_with": "ends with", "like": "is like"}
 
 
 class Finding(NamedTuple):
@@ -215,11 +215,15 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
         return Finding("listed" if listed else "not_listed", f"{found}: {words} among the {len(node.values)}")
     if isinstance(node, StringMatch):
         matches = evaluate(node, attributes) is True
-        if not matches and node.operator != "like":
+        if not matches and node.operator not in ("like", "matches"):
             size = len(node.text)
             part = {"starts_with": value[:size], "ends_with": value[-size:]}.get(node.operator, value)
             found = _unlike(node.attribute, part, (node.text,)) + found
-        words = f"it {_OUTCOMES[node.operator]} that" if matches else f"not what {node.operator} asks for"
+        words = (
+            f"it {_OUTCOMES.get(node.operator, node.operator)} that"
+            if matches
+            else f"not what {node.operator} asks for"
+        )
         return Finding("matched" if matches else "not_matched", f"{found}: {words}")
     low, high = (node.low, node.high) if isinstance(node, Range) else (node.value, node.value)
     found = _unlike(node.attribute, value, (low, high)) + found

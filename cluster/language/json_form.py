@@ -1,6 +1,7 @@
 """Converts between a filter tree and its JSON form, made of plain dicts, lists and scalars.
 
     {"op": ">", "attribute": "no2", "value": 40}          also == != < <= >= starts_with ends_with contains like
+                                                          matches
     {"op": "between", "attribute": "lat", "low": 40.38, "high": 40.45}
     {"op": "in", "attribute": "gas", "values": ["no2", "o3"]}
     {"op": "exists", "attribute": "t"}                    also missing is_null is_number is_string is_bool

@@ -65,7 +65,7 @@ class OneOf(Atom, frozen=True, array_like=True, tag="m"):
 class Pattern(Atom, frozen=True, array_like=True, tag="p"):
     """Holds for strings that match a string operator or, if `negated`, for strings that do not.
 
-    `operator` is starts_with, ends_with, contains or like. For like, `text` is the pattern with its escapes.
+    `operator` is starts_with, ends_with, contains, like or matches. For like, `text` is the pattern with its escapes.
     """
 
     attribute: str

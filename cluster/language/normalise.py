@@ -19,12 +19,14 @@ on one attribute costs one extra merge per 8 values. `x in (..)` and `!=` are si
 from __future__ import annotations
 
 from cluster.errors import FilterError
+from cluster.language import topics
 from cluster.language.combine import combine
 from cluster.language.encoding import encode_normal
 from cluster.language.leaves import Draft, where_false, where_true, where_unknown
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.normal import Conjunction, InPolygon, NormalForm, OneOf
-from cluster.language.tree import And, IsNotTrue, Not, Or, Tree
+from cluster.language.patterns import MATCHES
+from cluster.language.tree import And, IsNotTrue, Not, Or, StringMatch, Tree
 
 _TRUE, _FALSE, _NOT_TRUE, _NOT_FALSE = range(4)
 _OPPOSITE = (_FALSE, _TRUE, _NOT_FALSE, _NOT_TRUE)
@@ -90,7 +92,14 @@ class _Expansion:
         if isinstance(node, IsNotTrue):
             # `is not true` is never unknown, so "false" and "not true" are the same outcome for it.
             return self.expand(node.operand, _NOT_TRUE if outcome in (_TRUE, _NOT_FALSE) else _TRUE)
-        drafts = where_true(node) if outcome in (_TRUE, _NOT_FALSE) else where_false(node)
+        is_true = outcome in (_TRUE, _NOT_FALSE)
+        drafts = where_true(node) if is_true else where_false(node)
+        if type(node) is StringMatch and node.operator == MATCHES:
+            simpler = topics.rewritten(node.attribute, node.text)
+            if topics.is_exact(node.text):
+                drafts = self.expand(simpler, _TRUE if is_true else _FALSE)
+            elif is_true:  # the simpler tests leave the index few hits to verify
+                drafts = self._product([drafts, self.expand(simpler, _TRUE)])
         return drafts + where_unknown(node) if outcome in (_NOT_TRUE, _NOT_FALSE) else drafts
 
     def _product(self, expansions: list[list[Draft]]) -> list[Draft]:

@@ -6,7 +6,7 @@
     group       = "(" disjunction ")" [ "is" "not" "true" ]
     test        = ["not"] "between" literal "and" literal
                 | ["not"] "in" "(" literal { "," literal } ")"
-                | ["not"] ("starts_with" | "ends_with" | "contains" | "like") string
+                | ["not"] ("starts_with" | "ends_with" | "contains" | "like" | "matches") string
                 | "is" ["not"] ("null" | "number" | "string" | "bool")
     builtin     = ("exists" | "missing") ( name | "(" name ")" )
                 | "within" "(" name "," name "," number "," number "," number "," number ")"
@@ -70,6 +70,12 @@ class Parser(Generic[Node]):
     @property
     def position(self) -> int:
         return self.tokens[self.at][2]
+
+    @property
+    def operator(self) -> str:
+        """The next token's kind, where an operator is expected. Elsewhere, `matches` is an attribute's name."""
+        kind, value, _ = self.tokens[self.at]
+        return patterns.MATCHES if kind == "name" and str(value).lower() == patterns.MATCHES else kind
 
     def accept(self, kind: str) -> bool:
         if self.tokens[self.at][0] != kind:
@@ -148,16 +154,16 @@ class Parser(Generic[Node]):
 
     def _test(self, attribute: str) -> tuple[bool, Predicate]:
         """Parse a test such as `between 1 and 2` or `not in (1)`. Return whether it is negated, and the predicate."""
-        kind, _, position = self.tokens[self.at]
+        kind, position = self.operator, self.position
         if kind == "is":
             self.at += 1
             return self.accept("not"), tree.KindTest(attribute, self._type_name())
         negated = kind == "not"
         if negated:
             self.at += 1
-            kind, _, position = self.tokens[self.at]
+            kind, position = self.operator, self.position
             if kind not in TESTS[2:]:
-                raise self.error("expected between, in, starts_with, ends_with, contains or like after not", found=True)
+                raise self.error(f"expected {', '.join(TESTS[2:-1])} or {TESTS[-1]} after not", found=True)
         self.at += 1
         try:
             if kind == "in":
@@ -166,7 +172,7 @@ class Parser(Generic[Node]):
                 position = self.tokens[self.at][2]
             first = self._argument()
             if kind != "between":
-                if kind != "like" and type(first) is str:  # the lexer has validated the name and the string
+                if kind not in ("like", patterns.MATCHES) and type(first) is str:  # the lexer has validated both
                     return negated, tree.StringMatch(attribute, kind, first)
                 return negated, predicate_of(tree.StringMatch, attribute, kind, first)
             self.expect("and")

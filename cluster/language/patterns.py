@@ -1,8 +1,8 @@
-"""The four string operators: starts_with, ends_with, contains and like.
+"""The string operators: starts_with, ends_with, contains, like and matches.
 
 All compare code points, without case folding or Unicode normalisation. In a LIKE pattern, `%` matches any substring
 (including an empty one and line breaks), and `_` matches exactly one character. A backslash escapes `%`, `_` or a
-backslash, and is an error anywhere else.
+backslash, and is an error anywhere else. `matches` takes an MQTT topic filter, here called a topic pattern.
 
 LIKE is not translated to a regular expression, because `.*a.*a.*a.*b` backtracks for minutes on a long run of a's.
 Instead, the segments between `%` signs are matched greedily from the left, with `str.find` or, if a segment contains
@@ -20,7 +20,8 @@ from functools import lru_cache, partial
 
 from cluster.errors import FilterError
 
-OPERATORS = ("starts_with", "ends_with", "contains", "like")
+MATCHES = "matches"
+OPERATORS = ("starts_with", "ends_with", "contains", "like", MATCHES)
 
 _ANY_ONE = None  # represents the `_` wildcard in a parsed segment
 _Piece = list[str | None]
@@ -73,6 +74,42 @@ def check_like(pattern: str) -> None:
     """Raise FilterError if a LIKE pattern has an invalid escape."""
     if "\\" in pattern and not _WITHOUT_ANY_ONE.fullmatch(pattern):
         split_like(pattern)
+
+
+def topic_pattern_fault(pattern: str) -> str:
+    """Return why a topic pattern is invalid [MQTT-4.7.1-1, -2], or "" if it is valid."""
+    if not pattern:
+        return "a topic filter is empty"
+    levels = pattern.split("/") if "+" in pattern or "#" in pattern else []
+    for number, level in enumerate(levels, 1):
+        if "#" in level and (level != "#" or number < len(levels)):
+            return "# must be the last level of a topic filter, and alone in it"
+        if "+" in level and level != "+":
+            return "+ must be alone in its level of a topic filter"
+    return ""
+
+
+def check_pattern(operator: str, text: str) -> None:
+    """Raise FilterError if the text is not a valid argument of a string operator."""
+    if operator == "like":
+        check_like(text)
+    elif operator == MATCHES and (fault := topic_pattern_fault(text)):
+        raise FilterError(fault)
+
+
+def topic_matches(topic_filter: str, topic: str) -> bool:
+    """Return whether a valid topic filter matches a topic, as defined in section 4.7 of the MQTT standard."""
+    if topic_filter == topic or (topic_filter[-2:] == "/#" and topic.startswith(topic_filter[:-1])):
+        return True
+    if topic.startswith("$") and topic_filter[0] in "+#":
+        return False  # [4.7.2-1]
+    wanted, levels = topic_filter.split("/"), topic.split("/")
+    for number, level in enumerate(wanted):
+        if level == "#":
+            return True
+        if number == len(levels) or level not in ("+", levels[number]):
+            return False
+    return len(wanted) == len(levels)
 
 
 def escape_like(text: str) -> str:
@@ -176,6 +213,8 @@ def string_test(operator: str, text: str) -> Callable[[str], bool]:
         return lambda value: value.endswith(text)
     if operator == "contains":
         return lambda value: text in value
+    if operator == MATCHES:
+        return partial(topic_matches, text)
     assert operator == "like", operator
     pieces = literal_pieces(text)
     if pieces is None or len(pieces) == 1:

@@ -12,17 +12,22 @@ from __future__ import annotations
 import re
 from typing import Any, ClassVar
 
+from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.context import ContextName
 from cluster.language.lexer import Token, tokens_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.parser import BUILTINS, TESTS, Parser, predicate_at
+from cluster.language.patterns import topic_pattern_fault
+from cluster.language.printer import literal_text
 from cluster.language.tree import Scalar, Tree
 
 THEN = "then"
 """After a complete filter, this word starts the subscription's rule. Anywhere else it is an attribute name."""
 _TRUE: list[Token] = [("literal", True, 0), ("end", "", 0)]
 _EVERYTHING_THEN = re.compile(r"\s*\*\s*(?=then\b)", re.IGNORECASE)
+_TOPIC_PATTERN = re.compile(r"""\s*+["']?(#|[^\s"'`<>=()/]*+/[^\s"'`<>=()]*+)["']?(?:\s*+\Z|\s++(?:then|and|or)\b)""")
+"""Finds an MQTT topic filter in place of a filter's first predicate. No valid filter begins like this."""
 
 
 def tree_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
@@ -57,11 +62,19 @@ class _FilterParser(Parser[Tree]):
     def __init__(self, text: str, limits: FilterLimits, *, allows_context: bool) -> None:
         Parser.__init__(self, _TRUE if text.strip() == "*" else tokens_of(text, limits), limits)
         self._allows_context = allows_context
+        self._text = text
 
     def parse(self, *, allows_rule: bool) -> tuple[Tree, int | None]:
         if self.tokens[0][0] == "end":
             raise self.error("an empty filter")
-        found = self._chain(0)
+        try:
+            found = self._chain(0)
+        except FilterError:
+            topics = _TOPIC_PATTERN.match(self._text)
+            if topics is None or topic_pattern_fault(topics[1]):
+                raise
+            reason = f"a filter tests attributes; to select topics, write: topic matches {literal_text(topics[1])}"
+            raise FilterError(reason, position=topics.start(1)) from None
         kind, _, position = self.tokens[self.at]
         if kind == "end":
             return found, None
@@ -106,7 +119,7 @@ class _FilterParser(Parser[Tree]):
             if isinstance(value, (bool, ContextName)):
                 return predicate_at(self.tokens[self.at - 1][2], tree.Comparison, attribute, kind, value)
             return tree.Comparison(attribute, kind, value)  # the lexer has validated the name and the value
-        if kind not in TESTS:
+        if self.operator not in TESTS:
             raise self.error(f"expected an operator after {attribute!r} (a bool is compared: == true)", found=True)
         negated, predicate = self._test(attribute)
         return tree.Not(predicate) if negated else predicate

@@ -194,14 +194,13 @@ def member_of(attribute: object, values: Iterable[object]) -> Membership:
 
 
 def string_match(attribute: object, operator: str, text: object) -> StringMatch:
-    """Build a validated starts_with, ends_with, contains or like predicate."""
+    """Build a validated starts_with, ends_with, contains, like or matches predicate."""
     assert operator in patterns.OPERATORS, operator
     if not isinstance(text, str):
         raise FilterError(f"{operator} needs a string")
     if not text.isascii():
         _check_encodable(text)
-    if operator == "like":
-        patterns.check_like(text)
+    patterns.check_pattern(operator, text)
     return StringMatch(attribute_name(attribute), operator, str(text))
 
 

@@ -214,7 +214,7 @@ from cluster.messages.publications import (
 )
 from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage, Renew, Resume
 from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
-from cluster.messages.relay import Relay, Relayed, SharedRuleSkipped
+from cluster.messages.relay import FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reload import Reload, Reloaded, ReloadMessage
 from cluster.messages.reports import Heartbeat, Report, ReportMessage
 from cluster.messages.sessions import (
@@ -392,11 +392,13 @@ __all__ = [
     "FilterParsed",
     "FindHome",
     "FindKeys",
+    "FindProgress",
     "FindValid",
     "Flush",
     "Flushed",
     "FoldsTaken",
     "FoundKeys",
+    "FoundProgress",
     "FoundValid",
     "FromClient",
     "Gone",

@@ -37,6 +37,8 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether this run is one unretained MQTT message with QoS 0 or 1 from a client with nothing else in flight."""
     readings: bytes = b""
     """If not empty, this run stands for `count` readings from different publishers (`wire/rounds.py`)."""
+    split: bytes = b""
+    """If not empty, the MQTT message whose readings these publications are (`wire/split.py`)."""
 
     @property
     def last_sequence(self) -> int:
@@ -139,6 +141,8 @@ class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
     """Whether the reply may be delayed until the next tick, because no publisher is waiting for it."""
     written: tuple[tuple[str, int, int], ...] = ()
     """(publisher, instance, last sequence) of retransmissions that the matched output had before the last recovery."""
+    splits: tuple[Run, ...] = ()
+    """Those of the runs that are the readings of a split message."""
 
 
 class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):

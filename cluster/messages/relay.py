@@ -26,7 +26,21 @@ class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field=
     has_used: bool
 
 
-Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | AboutInterest | SharedRuleSkipped
+class FindProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=51, gc=False):
+    """Asks how far these gateways and links have delivered. Only the connection point of each one answers."""
+
+    publishers: list[str]
+
+
+class FoundProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=52, gc=False):
+    """A gateway or link has delivered everything that its own broker accepted before this Unix time."""
+
+    publisher: str
+    until_us: int
+
+
+AboutRules = SharedRuleSkipped | FindProgress | FoundProgress
+Relayed = AboutValid | AboutSession | AboutClient | AboutMetrics | AboutInterest | AboutRules
 
 
 class Relay(Message, frozen=True, array_like=True, tag=100, gc=False):

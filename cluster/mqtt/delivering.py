@@ -3,6 +3,8 @@
 A client gets one copy of each publication, with the identifiers and the highest QoS of all matching subscriptions. With
 several copies, Home Assistant and Node-RED would act several times. A shared subscription gets its own copy, and so
 does a subscription with a `where/FILTER/` prefix, because its topic differs.
+
+A split message is sent as its original. If a changed permission has removed that, its remaining readings are sent.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from typing import Any
 import msgspec
 
 from cluster.errors import CodecError
+from cluster.language.evaluate import evaluate
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import NO_PROPERTIES, PlainQos1, Properties, PublishPacket
@@ -26,6 +29,7 @@ from cluster.wire.codec import decode
 from cluster.wire.content import Content, take_content
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify, NotifyValid, Skipped
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX, take_facts
+from cluster.wire.split import READINGS, reading_content
 
 RECEIVE_WINDOW = 1000
 """Maximum number of notifications in flight from the connection point to one MQTT connection."""
@@ -134,12 +138,35 @@ class Delivering:
         if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
             return {}  # an SDK client must not impersonate the broker
         find = self._subscribing.find
+        if READINGS in attributes and not content.payload:
+            packets: dict[str, PublishPacket] = {}
+            for place, line in enumerate(attributes[READINGS].split("\n")):
+                if line:
+                    reading = msgspec.json.decode(line) | {"topic": topic}
+                    own = tuple(one for one in numbers if (held := find(one)) and evaluate(held.asked.filter, reading))
+                    part = reading_content(content, line.encode())
+                    copies = self._packets_of(publisher, time_us, topic, part, own, mark, position)
+                    packets |= {f"{name}\0{place}": packet for name, packet in copies.items()}
+            return packets
         if facts is not None and (first := find(numbers[0])) is not None:
             # A shared rule publishes its results under its own name, which is not the topic of any reading.
             is_unknown = publisher.startswith(_SHARED_RULE) and not is_topic(attributes.get("topic"))
             of_reading = "" if not publisher or is_unknown or facts.what == "report" else topic
             topic = result_topic(facts, first.asked.topic_filter, of_reading)
             content = result_content(facts, attributes, content)
+        return self._packets_of(publisher, time_us, topic, content, numbers, mark, position)
+
+    def _packets_of(
+        self,
+        publisher: str,
+        time_us: int,
+        topic: str,
+        content: Content,
+        numbers: tuple[int, ...],
+        mark: int,
+        position: int,
+    ) -> dict[str, PublishPacket]:
+        find = self._subscribing.find
         # The initial messages may include some published after subscribing. Only earlier ones get the retain flag.
         retained = mark & GIVEN > 0 and any(
             not held.since_us or time_us <= held.since_us for held in map(find, numbers) if held is not None

@@ -1,8 +1,8 @@
 """A fast decoder for a socket read that contains exactly one typical PUBLISH, or only successful PUBACKs.
 
-A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic, no properties and a short, non-empty
-payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. Those modules handle all
-other reads, including malformed ones.
+A PUBLISH is *plain* if it has QoS 0 or 1, a previously seen topic without `split`, no properties and a short,
+non-empty payload. The result is the same as from `reader.py` and `publishing.py`, in half the time. Those modules
+handle all other reads, including malformed ones.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class PlainReader:
         except LookupError:
             return None
         payload = data[begin:]
-        if not payload or topic[0] == "$":
+        if not payload or topic[0] == "$" or self._payloads.meaning(topic).split:
             return None
         try:
             content = head + payload.decode()

@@ -5,6 +5,8 @@ and PUBREC are sent in order and mean the same as `ack="matched"`: the message i
 client runs out of credit its packets wait, and eventually its socket is paused.
 
 A retained message becomes a valid publication with its topic as the replacing key.
+
+A split message (`cluster/wire/split.py`) takes one sequence number for each reading, and is acknowledged with the last.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
+from cluster.payloads.decoded import TooManyReadingsError
 from cluster.wire.content import Content, content_attributes, payload_attributes
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
@@ -47,6 +50,7 @@ from cluster.wire.frames import (
     Unpublish,
 )
 from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage
+from cluster.wire.split import is_split, reading_count, split_message
 
 _encode = msgspec.msgpack.Encoder().encode
 _pack_length = struct.Struct("<I").pack
@@ -85,8 +89,8 @@ class _Unanswered(msgspec.Struct, gc=False):
     qos: int
     clearing: int = 0
     """The number of a request to delete a retained message, which must complete before the reply; 0 for none."""
-    refused: bool = False
-    """Whether the message is refused because its topic is reserved for the broker."""
+    refusal: tuple[Reason, str] | None = None
+    """The reply to a message that is refused without being published."""
     has_deleted: bool = False
     """Whether the message has deleted a retained message. The reply is then a success, even if it is not delivered."""
 
@@ -110,9 +114,9 @@ class MqttPublishing:
         """The sequence numbers of the unacknowledged publications that are empty retained messages."""
         self._in_flight_bytes = 0
         self._sizes: list[int] = []
-        """The size of each unacknowledged publication, in order."""
+        """The size of each unacknowledged publication, in order. Only a split message's last reading has one."""
         self._topics: list[str] = []
-        """The topic of each unacknowledged publication, in order, for the log."""
+        """The topic of each unacknowledged publication, in order, for the log. Likewise, or else ""."""
         self._to_be_released: dict[int, bool] = {}
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None
@@ -152,14 +156,19 @@ class MqttPublishing:
                 self._link.write(PubrecPacket(packet.packet_id))
             return True
         if packet.topic[0] == "$" and is_reserved(packet.topic):
-            self._log("publication refused", packet.topic, _RESERVED)
-            self._await_answer(packet, 0, refused=True)
-            self._answer()
+            self._refuse(packet, _RESERVED, _REFUSED)
             return True
         if self._packed is not None and self._packed[0] is packet:
             data, self._packed = self._packed[1], None
-        data = data or publication_of(packet, self._settings, self._payloads)
-        if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
+        count = 1
+        if not data or is_split(data):
+            try:
+                data = data or publication_of(packet, self._settings, self._payloads)
+            except TooManyReadingsError as error:
+                self._refuse(packet, error.reason, (Reason.QUOTA_EXCEEDED, error.reason))
+                return True
+            count = reading_count(data) if is_split(data) else 1
+        if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet, count)):
             self._repeat(packet, data, earlier, receipts)
             return True
         # The last publication may overshoot the byte window. So the connection point can see when the client is out of
@@ -169,7 +178,7 @@ class MqttPublishing:
             self._packed = packet, data
             return False
         if qos == 2 and self.receipts is not None:
-            self.receipts.add(packet, sequence)
+            self.receipts.add(packet, sequence, count)
             self.receipts.await_acknowledgement(packet)
         valid_ms, keys, clearing = 0, _NO_KEYS, 0
         if packet.retain:
@@ -177,6 +186,10 @@ class MqttPublishing:
             keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key, packet.topic, sequence))
         level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
         self._link.to_broker.append(Publish(sequence, level, _pack_length(size), data, valid_ms, 0, keys))
+        if count > 1:
+            sequence += count - 1
+            self._sizes += [0] * (count - 1)
+            self._topics += [""] * (count - 1)
         if qos:
             self._await_answer(packet, sequence, clearing)
         self._next = sequence + 1
@@ -209,6 +222,11 @@ class MqttPublishing:
     def _log(self, outcome: str, topic: str, reason: str) -> None:
         self._link.log(outcome, f"topic {topic[:100]!r}: {reason}")
 
+    def _refuse(self, packet: PublishPacket, reason: str, reply: tuple[Reason, str]) -> None:
+        self._log("publication refused", packet.topic, reason)
+        self._await_answer(packet, 0, refusal=reply)
+        self._answer()
+
     def _clear(self, key: str, topic: str, sequence: int) -> int:
         """Request the removal of a retained message, and return the request's number."""
         request = self._link.new_request()
@@ -217,9 +235,11 @@ class MqttPublishing:
         self._link.to_broker.append(Unpublish(request, None, 0, key))
         return request
 
-    def _await_answer(self, packet: PublishPacket, sequence: int, clearing: int = 0, *, refused: bool = False) -> None:
+    def _await_answer(
+        self, packet: PublishPacket, sequence: int, clearing: int = 0, *, refusal: tuple[Reason, str] | None = None
+    ) -> None:
         if packet.qos:
-            self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, clearing, refused))
+            self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, clearing, refusal))
         if packet.qos == 2:
             self._to_be_released[packet.packet_id] = False
 
@@ -243,7 +263,7 @@ class MqttPublishing:
         """Yield the frames for the broker, merging adjacent publications with the same options into batches.
 
         Packet identifiers that are to be stored go ahead of the pending batch, so a burst of QoS 2 messages waits for
-        one disk write rather than one each.
+        one disk write rather than one each. A split message stays a frame of its own.
         """
         batch: list[Publish] = []
         size = 0
@@ -251,15 +271,17 @@ class MqttPublishing:
             if type(frame) is KeepIdentifiers and not frame.request:
                 yield frame
                 continue
+            is_whole = type(frame) is Publish and is_split(frame.payload)
             if batch and (
                 type(frame) is not Publish
+                or is_whole
                 or (frame.acknowledge, frame.valid_for_ms) != (batch[0].acknowledge, batch[0].valid_for_ms)
                 or len(batch) >= self._settings.publications_per_frame
                 or size + len(frame.payload) > self._settings.frame_bytes
             ):
                 yield _merged(batch)
                 batch, size = [], 0
-            if type(frame) is Publish:
+            if type(frame) is Publish and not is_whole:
                 batch.append(frame)
                 size += len(frame.payload)
             else:
@@ -294,8 +316,12 @@ class MqttPublishing:
     def _record_failures(self, frame: Acknowledged) -> None:
         """Log the publications that were rejected or not retained, and keep the errors for their replies."""
         topics = dict(enumerate(self._topics, self._acknowledged + 1))
-        for sequence, text in frame.rejected:
-            if not text.startswith(OVERLOADED):
+        sequence = 0
+        for rejected, text in frame.rejected:
+            if rejected > sequence and not text.startswith(OVERLOADED):
+                sequence = rejected
+                while topics.get(sequence) == "":  # a split message is reported once, under its last reading
+                    sequence += 1
                 refused = text.startswith("permission")
                 self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
                 outcome = "empty message not delivered" if sequence in self._deletions else "publication refused"
@@ -338,7 +364,7 @@ class MqttPublishing:
             if one.sequence > self._acknowledged or one.clearing in self._clearing:
                 break
             answered += 1
-            reason, text = _REFUSED if one.refused else self._outcomes.pop(one.sequence, _ACCEPTED)
+            reason, text = one.refusal or self._outcomes.pop(one.sequence, _ACCEPTED)
             if one.has_deleted:
                 reason, text = _ACCEPTED
             if one.qos == 1:
@@ -374,14 +400,17 @@ class MqttPublishing:
     # The will -----------------------------------------------------------------------------------------------------
 
     def keep_will(self, will: Will | None) -> None:
-        """Store the client's will, unless its topic is reserved. Raises ViolationError if the will is too large."""
+        """Store the client's will, unless it is refused. Raises ViolationError if the will is too large."""
         if will is None:
             return
         if is_reserved(will.topic):
             self._log("will refused", will.topic, _RESERVED)
             return
         packet = PublishPacket(will.topic, will.payload, will.qos, will.retain, properties=will.properties)
-        self._will = packet, publication_of(packet, self._settings, self._payloads)
+        try:
+            self._will = packet, publication_of(packet, self._settings, self._payloads)
+        except TooManyReadingsError as error:
+            self._log("will refused", will.topic, error.reason)
 
     def check_will(self, authorise: Callable[[bytes], object]) -> None:
         """Log a refusal if the client is not permitted to publish its will.
@@ -418,15 +447,25 @@ class MqttPublishing:
 def publication_of(packet: PublishPacket, settings: MqttSettings, payloads: PayloadReader) -> bytes:
     """Encode a message as a publication. The payload's attributes are omitted if they make it too large.
 
-    Raises ViolationError if it is too large even without them.
+    A message with several readings becomes a split message if its payload rule has `split`.
+
+    Raises:
+        ViolationError: It is too large even without the attributes.
+        TooManyReadingsError: It is too large to be split.
     """
     if packet.properties is NO_PROPERTIES:
         carried = payload_attributes(packet.payload, packet.qos, packet.retain, settings.string_bytes)
     else:
         carried = content_attributes(_content(packet), settings.string_bytes)
     if len(carried) < settings.attributes:
-        content_type = packet.properties.content_type
-        data = _encode(carried | payloads.attributes(packet.topic, packet.payload, len(carried), content_type))
+        readings = payloads.readings(packet.topic, packet.payload, len(carried), packet.properties.content_type)
+        if len(readings) > 1:
+            limit = settings.publication_bytes
+            if message := split_message(_content(packet), packet.topic, readings, settings.string_bytes, limit):
+                return message
+            payloads.record_too_large(packet.topic, packet.payload)
+            raise TooManyReadingsError(f"its {len(readings)} readings take more than {limit:,} bytes; send fewer")
+        data = _encode(carried | readings[0])
         if len(data) <= settings.publication_bytes:
             return data
         payloads.record_too_large(packet.topic, packet.payload)

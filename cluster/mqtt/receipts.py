@@ -38,21 +38,23 @@ class Receipts:
         self._retained: set[int] = set()
         """Packet identifiers of retained messages whose acknowledgement is still to be stored."""
 
-    def find(self, packet: PublishPacket) -> ReceivedMessage | None:
+    def find(self, packet: PublishPacket, readings: int) -> ReceivedMessage | None:
         """Return the record of a retransmitted message, or None if the message is new.
 
-        The checksum is compared because a restarted device may reuse an identifier for a different message.
+        The checksum is compared because a restarted device may reuse an identifier for a different message. It covers
+        the number of readings: under changed payload rules, they could take the next message's sequence numbers.
         """
         earlier = self._received.get(packet.packet_id)
-        return earlier if earlier is not None and earlier.checksum == _checksum(packet) else None
+        return earlier if earlier is not None and earlier.checksum == _checksum(packet, readings) else None
 
-    def add(self, packet: PublishPacket, sequence: int) -> None:
+    def add(self, packet: PublishPacket, sequence: int, readings: int) -> None:
         """Store the packet identifier of a new QoS 2 message. The connection point delays further publications until it
         is on disk.
         """
         if len(self._received) >= STORED:
             self.remove(next(iter(self._received)))
-        received = self._received[packet.packet_id] = ReceivedMessage(self._instance, sequence, _checksum(packet))
+        received = ReceivedMessage(self._instance, sequence, _checksum(packet, readings))
+        self._received[packet.packet_id] = received
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
     def await_acknowledgement(self, packet: PublishPacket) -> None:
@@ -92,5 +94,5 @@ class Receipts:
             self._link.write(PubcompPacket(self._releasing.pop(request)))
 
 
-def _checksum(packet: PublishPacket) -> int:
-    return crc32(packet.payload, crc32(packet.topic.encode()))
+def _checksum(packet: PublishPacket, readings: int) -> int:
+    return crc32(packet.payload, crc32(packet.topic.encode(), readings - 1))

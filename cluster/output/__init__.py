@@ -21,7 +21,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     listing      lets readers follow a log on object storage with few requests
     evaluate     evaluates filters on Arrow batches
     subscribed   selects the rows that a subscriber would receive
-    payloads     converts rows back to publications
+    payloads     converts rows back to publications, and extracts their original payloads
     past         reads the rows of a subscription with `since`
     verify       checks the log's integrity
     number_set   finds duplicate and missing offsets

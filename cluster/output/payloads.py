@@ -5,6 +5,7 @@ The attributes are grouped by type, because the output does not keep their order
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -13,6 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cluster.output.evaluate import COLUMNS, halves
+from cluster.wire.content import CONTENT, take_content
+from cluster.wire.results import PER_SEPARATOR
 
 _NIL, _FALSE, _FLOAT64, _UINT64, _INT64, _MAP16, _MAP32 = 0xC0, 0xC2, 0xCB, 0xCF, 0xD3, 0xDE, 0xDF
 _NO_BYTES = pa.scalar(b"", pa.binary())
@@ -22,7 +25,9 @@ def payloads_of(batch: pa.RecordBatch) -> pa.BinaryArray:
     """Return each row's attributes as an encoded publication. The batch must have the columns in `COLUMNS`."""
     counts = np.zeros(len(batch), np.int64)
     parts = []
-    for name in COLUMNS:
+    # A content must be the first attribute (`has_content`), and it is the first of its row's strings.
+    has_contents = CONTENT in batch.column("strings").keys.unique().to_pylist()
+    for name in sorted(COLUMNS, key="strings".__ne__) if has_contents else COLUMNS:
         column = batch.column(name)
         begins = column.offsets.to_numpy()
         first, count = int(begins[0]), int(begins[-1] - begins[0])
@@ -37,6 +42,28 @@ def payloads_of(batch: pa.RecordBatch) -> pa.BinaryArray:
         parts.append(pc.binary_join(pa.ListArray.from_arrays(begins - first, entries), _NO_BYTES))
     head = _tagged(_MAP16, counts.astype(">u2")) if counts.max() < 1 << 16 else _tagged(_MAP32, counts.astype(">u4"))
     return pc.binary_join_element_wise(head, *parts, _NO_BYTES)
+
+
+def original_payload(strings: Iterable[tuple[str, str]]) -> bytes | None:
+    """Return the original payload in a row's `strings` entries, or None if it is not stored."""
+    content = take_content(dict(strings))
+    return None if content is None else content.payload
+
+
+def original_payloads(strings: pa.MapArray) -> pa.BinaryArray:
+    """Return the original payload of each row of the column `strings`, or null where it is not stored."""
+    texts = pc.map_lookup(strings, CONTENT, "first").to_pylist()
+    return pa.array([original_payload([(CONTENT, text)]) if text else None for text in texts], pa.binary())
+
+
+def without_payloads(strings: pa.MapArray) -> pa.MapArray:
+    """Return the column `strings` as it would be without `output.payloads`."""
+    is_payload = pc.and_not(pc.equal(strings.keys, CONTENT), pc.starts_with(strings.items, PER_SEPARATOR))
+    if not is_payload.true_count:
+        return strings
+    kept = np.flatnonzero(~is_payload.to_numpy(zero_copy_only=False))
+    begins = np.searchsorted(kept, strings.offsets.to_numpy()).astype(np.int32)
+    return pa.MapArray.from_arrays(begins, strings.keys.take(kept), strings.items.take(kept), type=strings.type)
 
 
 def _values(column: str, values: pa.Array) -> pa.BinaryArray:

@@ -15,6 +15,8 @@
     subscriptions  the sorted ids of the matching subscriptions (client << 20 | the client's subscription number)
     clients        the sorted, distinct ids of their clients
 
+With `output.payloads`, `strings` also has the content of an MQTT message, as one entry (see `wire/content.py`).
+
 Each attribute appears in only one column. The partition column `date`, the UTC day of time_accepted, is stored in the
 folder name instead of the file.
 """

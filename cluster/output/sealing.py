@@ -8,6 +8,7 @@ steps of one or two milliseconds, so that it does not stall the exit point's sta
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -40,10 +41,15 @@ def client_name(client: int, names: Mapping[int, str]) -> str:
 
 
 def table_of_rows(
-    slot: int, records: Iterable[Rows], names: Mapping[int, str], yield_gil: Callable[[], None] = lambda: None
+    slot: int,
+    records: Iterable[Rows],
+    names: Mapping[int, str],
+    yield_gil: Callable[[], None] = lambda: None,
+    *,
+    with_payloads: bool = False,
 ) -> pa.Table:
     """Convert an exit point's write-ahead records, in order, to an Arrow table with the output schema."""
-    tables = [_Group(group).table(slot, names, yield_gil) for group in _groups(records)]
+    tables = [_Group(group, with_payloads).table(slot, names, yield_gil) for group in _groups(records)]
     # Readers expect a single chunk. pyarrow releases the GIL while combining.
     return pa.concat_tables(tables).combine_chunks() if tables else table_of(slot, [])
 
@@ -73,8 +79,9 @@ class _Group:
     An *entry* is a publication in one matcher's results. The entries of the same publication form one row.
     """
 
-    def __init__(self, records: list[Rows]) -> None:
+    def __init__(self, records: list[Rows], with_payloads: bool) -> None:
         self._records = records
+        self._decode = partial(stored_attributes, with_payload=True) if with_payloads else stored_attributes
         batches = [record.matched for record in records]
         self._runs = [run for batch in batches for run in batch.runs]
         self._hits = [hits for batch in batches for hits in batch.hits]
@@ -152,6 +159,6 @@ class _Group:
         begins = (np.flatnonzero(np.diff(steps)) + 1).tolist()
         for begin, end in zip([0, *begins], [*begins, len(payloads)], strict=True):
             yield_gil()
-            decoded = list(map(stored_attributes, payloads[begin:end]))
+            decoded = list(map(self._decode, payloads[begin:end]))
             yield_gil()
             yield attribute_columns(decoded)

@@ -34,6 +34,7 @@ from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
 from cluster.output.write_ahead import (
     MARKS_REMEMBERED,
+    PAYLOADS_FILE,
     FileHead,
     Marks,
     Names,
@@ -109,6 +110,7 @@ class SlotWriter:
         self.slot = slot
         self._local = local
         self._folder = slot_folder(slot)
+        self._payloads_path = f"{self._folder}/{PAYLOADS_FILE}"
         self._mutex = threading.Lock()
         self._syncing = threading.Lock()
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
@@ -128,7 +130,9 @@ class SlotWriter:
         self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are kept for one more file
         self._marks = marks_in([], read_records(local, slot, "marks"))
         self._finished: list[Key] = []
-        marked = marked_files(self._folder, local.names(self._folder))
+        present = local.names(self._folder)
+        self._keeps_payloads = PAYLOADS_FILE in present
+        marked = marked_files(self._folder, present)
         self._closed = deque(
             _Closed(one, None, 0, local.size(one), is_recovered=True, is_marked=True) for one in marked
         )
@@ -152,6 +156,19 @@ class SlotWriter:
         ]
         self._guard = None if is_store else LossGuard(local, self.log)  # a store loses no acknowledged row
         self.tidying = Tidying(self.log, settings or TidySettings())
+
+    def keep_payloads(self, keeps: bool) -> None:
+        """Set whether the segments get the original payloads, which write-ahead files always have. Raises OSError.
+
+        The choice is stored, because the last rows may be sealed by a reader that does not know the configuration.
+        """
+        if keeps != self._keeps_payloads:
+            if keeps:
+                self._local.create(self._payloads_path).close()
+            else:
+                self._local.remove(self._payloads_path)
+            self._keeps_payloads = keeps
+            self._local.sync_folder(self._folder)
 
     # Appending
 
@@ -344,7 +361,7 @@ class SlotWriter:
             ends = [*(chunk[0].offset for chunk in chunks[1:]), max(stop, self.log.manifest.next)]
             for chunk, end in zip(chunks, ends, strict=True):
                 gone = [one for one in lost if self.log.manifest.next <= one.first < end]
-                table = table_of_rows(self.slot, chunk, names, yield_gil)
+                table = table_of_rows(self.slot, chunk, names, yield_gil, with_payloads=self._keeps_payloads)
                 for segment in self.log.seal(table, end, gone):
                     self.sealed_rows += segment.rows
                     self.sealed_segments += 1

@@ -4,6 +4,7 @@
     _kittiwake/slot-00003/names-TERM-NUMBER     Names records: the client id of each client number
     _kittiwake/slot-00003/marks-TERM-NUMBER     Marks records: publisher watermarks of rows that are already sealed
     _kittiwake/slot-00003/marked-wal-...        empty, only in a store: that file's watermarks are saved, too
+    _kittiwake/slot-00003/payloads              empty, only with `output.payloads`: sealing keeps the original payloads
 
 A record is `MAGIC length crc body`, with little-endian uint32 fields, a msgpack body, and a CRC-32 of length and body.
 Each Rows record stores how much of its file had been synced. An invalid record before that position is corruption. An
@@ -34,6 +35,7 @@ MAGIC = b"\xabKW\x01"
 _HEAD = struct.Struct("<4sII")
 _NAME = re.compile(r"(wal|names|marks)-(\d{10})-(\d{10})")
 _MARKED = "marked-"
+PAYLOADS_FILE = "payloads"
 
 MARKS_REMEMBERED = 1_000_000
 """Maximum number of recent publishers whose last sequence number an exit point's log keeps (200 bytes each)."""

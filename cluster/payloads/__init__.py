@@ -1,8 +1,8 @@
 """Converts a message's topic and payload to the attributes that filters, rules and the map use.
 
-One message always becomes one publication, and subscribers receive the original payload. Decoding never refuses a
-message: a value that cannot be an attribute is skipped and counted, and a payload without any usable value is recorded
-for the console. See docs/reference/payloads.md.
+A message becomes one publication, or one for each of its readings if its rule has `split`. Decoding refuses only a
+message that is too large to split: a value that cannot be an attribute is skipped and counted, and a payload without
+any usable value is recorded for the log and the console. See docs/reference/payloads.md.
 
     reader       the entry point: applies the rule for a topic, decodes the payload and collects its attributes
     rules        matches topics against the configured payload rules
@@ -10,6 +10,9 @@ for the console. See docs/reference/payloads.md.
     mapping      copies values to standard names such as `station`, `time` and `lat`, and converts numeric text
     degrees      parses latitudes and longitudes that are written as text
     devices      the table that gives fixed sensors a position and other attributes
+    documents    chooses the values of a decoded payload that form its one reading, and those of its envelope
+    splitting    finds the single readings in a decoded payload
+    sharing      reports which attributes share one value
     flattening   converts nested objects and lists to attributes, within a publication's limits
     formats      detects a payload's format and calls its decoder
     decoded      what decoders return, and their common limits
@@ -19,5 +22,5 @@ for the console. See docs/reference/payloads.md.
     influx       decodes the InfluxDB line protocol
     ultralight   decodes FIWARE's Ultralight 2.0
     sparkplug    decodes Sparkplug B, and stores the aliases from birth messages
-    unread       samples of payloads that yielded no attributes, and the setting that would read each
+    unread       counters, log lines and samples of what filters cannot see, and the setting that would help
 """

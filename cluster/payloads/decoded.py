@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from typing import Any, Final, NamedTuple
 
+from cluster.errors import RejectedError
+
 Value = bool | int | float | str | None
 Pairs = list[tuple[str, Any]]
 
@@ -18,6 +20,13 @@ BROKEN: Final = math.nan
 NaN never becomes an attribute, so the value is skipped and counted.
 """
 
+CUT: Final = "payload.cut"
+"""The attribute with the number of values that a reading has lost to a limit. A complete reading lacks it."""
+
+READINGS_MAX: Final = 1000
+"""Maximum number of readings that one message is split into."""
+READINGS_BYTES: Final = 4 << 20
+"""Maximum size of the attributes of one message's readings. Each repeats the topic and the envelope."""
 DECODED_BYTES: Final = 256 * 1024
 """Maximum size of a payload that is decoded, except for valid JSON and Sparkplug B."""
 VALUES_MAX: Final = 10_000
@@ -32,6 +41,10 @@ class TooLargeError(UndecodableError):
     """A payload exceeds a decoding limit, so its content is unknown."""
 
 
+class TooManyReadingsError(RejectedError):
+    """A message that is to be split exceeds a limit, so none of its readings is published."""
+
+
 def check_size(payload: bytes, limit_bytes: int = DECODED_BYTES) -> None:
     if len(payload) > limit_bytes:
         raise TooLargeError(f"is larger than {limit_bytes // 1024} KiB, the limit for its format")
@@ -40,6 +53,13 @@ def check_size(payload: bytes, limit_bytes: int = DECODED_BYTES) -> None:
 def check_count(values: int, limit: int = VALUES_MAX) -> None:
     if values > limit:
         raise TooLargeError(f"has more than {limit:,} values")
+
+
+def check_readings(count: int, size_bytes: int = 0) -> None:
+    if count > READINGS_MAX:
+        raise TooLargeError(f"has more than {READINGS_MAX:,} readings")
+    if size_bytes > READINGS_BYTES:
+        raise TooLargeError(f"has readings whose attributes take more than {READINGS_BYTES >> 20} MiB")
 
 
 class Measured(NamedTuple):
@@ -53,9 +73,15 @@ class Measured(NamedTuple):
     """The Unix time, if the payload has one."""
     offset_s: float = 0.0
     """The reading's time relative to now, used to order readings that have no absolute time."""
+    labels: tuple[tuple[str, Any], ...] = ()
+    """Names and values that describe the reading. A measured value with the same name takes precedence."""
+    is_live: bool = True
+    """False for a reading that the device has marked as history."""
 
     def attributes(self) -> dict[str, Any]:
         found = dict(self.values + self.source)
+        for name, value in self.labels:
+            found.setdefault(name, value)
         if self.time_s is not None:
             found["time"] = self.time_s
         return found
@@ -67,15 +93,27 @@ class Batch(NamedTuple):
     readings: list[Measured]
     skipped: int = 0
     """The number of lines or values that could not be decoded."""
+    copies: frozenset[tuple[str, str]] = frozenset()
+    """Pairs of names that the format gives to one value."""
+
+    def separate(self) -> list[dict[str, Any]]:
+        """Return the attributes of each reading. A time that is relative to the present becomes `time_offset`."""
+        return [
+            one.attributes() | {"time_offset": one.offset_s} if one.offset_s else one.attributes()
+            for one in self.readings
+        ]
 
     def newest(self) -> dict[str, Any]:
         """Return the newest value of each attribute in the batch.
 
         A reading without a time counts as current. Of readings with equal times, the later in the payload wins.
         Readings whose source contradicts that of the newest reading are ignored, so that one station's value is never
-        combined with another station's name.
+        combined with another station's name. History gives no values, but only its source and labels.
         """
-        ordered = sorted(self.readings, key=lambda one: (one.time_s is None, one.time_s or one.offset_s))
+        if len(self.readings) == 1 and self.readings[0].is_live:
+            return self.readings[0].attributes()
+        live = [one for one in self.readings if one.is_live] or [one._replace(values=[]) for one in self.readings]
+        ordered = sorted(live, key=lambda one: (one.time_s is None, one.time_s or one.offset_s))
         source: dict[str, Any] = {}
         found: dict[str, Any] = {}
         for reading in reversed(ordered):

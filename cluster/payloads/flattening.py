@@ -12,9 +12,11 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final
 
-from cluster.payloads.decoded import Value
+from cluster.payloads.decoded import CUT, Value
 from cluster.payloads.text import number_if_obvious
 
+ATTRIBUTES: Final = 256
+STRING_BYTES: Final = 64 * 1024
 NAME_BYTES: Final = 256
 NESTING: Final = 16
 LIST_BYTES: Final = 16 * 1024
@@ -29,6 +31,8 @@ SENSOR_COMMUNITY_LIST: Final = "sensordatavalues"
 _VALUE_BYTES: Final = 12
 """An upper bound for an attribute's encoded size, apart from the characters of its name and string value."""
 _STEPS_PER_ATTRIBUTE: Final = 4
+_SKIPS_KEPT: Final = 16
+_NO_SPACE: Final = "beyond the limits of a publication"
 
 
 def key_name(key: Any) -> str | None:
@@ -57,13 +61,21 @@ def encoded_bytes(attributes: dict[str, Value]) -> int:
 class Collector:
     """Collects at most `capacity` attributes in `found`, and counts the values that it skips."""
 
-    __slots__ = ("_queued", "_string_bytes", "capacity", "found", "lists", "skipped")
+    __slots__ = ("_queued", "_string_bytes", "capacity", "copies", "cut", "found", "lists", "skipped", "skips", "whole")
 
-    def __init__(self, capacity: int, string_bytes: int) -> None:
+    def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
         self.capacity = capacity
         self._string_bytes = string_bytes
         self.found: dict[str, Value] = {}
         self.skipped = 0
+        self.cut = 0
+        """How many of the skipped values were sound, but beyond a limit."""
+        self.skips: list[tuple[str, str]] = []
+        """The name and the reason for the first skipped values."""
+        self.copies: list[tuple[str, str]] | None = [] if traces else None
+        """With `traces`, the pairs of paths under which the same value, object or list was added."""
+        self.whole = ""
+        """The attribute, if any, that repeats the whole payload as text."""
         self.lists: list[tuple[int, int, str, list[Any], int]] = []
         """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth)."""
         self._queued = 0
@@ -76,12 +88,12 @@ class Collector:
         found, capacity = self.found, self.capacity
         for key, value in members:
             if type(key) is not str and (key := key_name(key)) is None:
-                self.skipped += 1
+                self.skip(prefix, "not named by a text or a number")
                 continue
             name, kind = prefix + key, type(value)
             if kind is dict or kind is list:
                 if depth >= NESTING or len(name) >= NAME_BYTES:
-                    self.skipped += 1
+                    self.skip(name)
                 elif kind is dict:
                     self.add_members(value.items(), name + ".", depth + 1)
                 else:
@@ -95,12 +107,41 @@ class Collector:
                 and (len(name) <= NAME_BYTES if name.isascii() else _fits(name, NAME_BYTES))
             ):
                 found[name] = value
+            elif name in found or name == "topic" or name < "\1":
+                self.skip(name, "under a name that is taken or reserved")
             else:
-                self.skipped += 1
+                is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)
+                self.skip(name, _NO_SPACE if is_sound else "broken or binary")
+
+    def skip(self, name: str, reason: str = _NO_SPACE, count: int = 1) -> None:
+        """Count values that do not become attributes. `name` may be the prefix of a list's elements."""
+        self.skipped += count
+        if reason is _NO_SPACE:
+            self.cut += count
+        if count and len(self.skips) < _SKIPS_KEPT:
+            self.skips.append((name[:NAME_BYTES].removesuffix("."), reason))
+
+    def take_skips(self, other: Collector) -> None:
+        """Count the values that another collector has skipped as skipped by this one."""
+        self.skipped, self.cut = self.skipped + other.skipped, self.cut + other.cut
+        self.skips += other.skips[: _SKIPS_KEPT - len(self.skips)]
+
+    def put_first(self, attributes: dict[str, Value]) -> None:
+        """Add attributes that take precedence. If there are then too many, the last ones are dropped."""
+        self.found = attributes | self.found | attributes
+        while len(self.found) > max(self.capacity, 0):
+            self.skip(self.found.popitem()[0])
+
+    def finish(self) -> dict[str, Value]:
+        """Return the attributes, with CUT if a limit has cost values."""
+        if self.cut and self.capacity > 1:
+            self.put_first({CUT: 0})
+            self.found[CUT] = self.cut  # including the value that has made space for it
+        return self.found
 
     def queue_list(self, elements: list[Any], prefix: str = "", depth: int = 0) -> None:
         if self._queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
-            self.skipped += len(elements)
+            self.skip(prefix, count=len(elements))
         elif elements:
             self._queued += 1
             heapq.heappush(self.lists, (len(elements), self._queued, prefix, elements, depth))
@@ -114,12 +155,14 @@ class Collector:
             length, _, prefix, elements, depth = heapq.heappop(self.lists)
             taken = elements[: max(min(steps, self.capacity - len(found)), 0)]
             steps -= len(taken)
-            self.skipped += length - len(taken)
+            if length > len(taken):
+                self.skip(prefix, count=length - len(taken))
             if taken and type(taken[0]) is dict:
-                if prefix == f"{SENSOR_COMMUNITY_LIST}.":
-                    self.add_members(named_values(taken), "", depth)
-                else:
-                    self.add_members(named_values(taken), prefix, depth)
+                short = "" if prefix == f"{SENSOR_COMMUNITY_LIST}." else prefix
+                self.add_members(named_values(taken), short, depth)
+                if self.copies is not None:
+                    named = ((at, name) for at, one in enumerate(taken) for name, _ in named_values([one]))
+                    self.copies += ((short + name, f"{prefix}{at}.value") for at, name in named)
             self.add_members(zip(map(str, range(length)), taken, strict=False), prefix, depth)
         listed = dict(list(found.items())[scalars:])
         if encoded_bytes(listed) > space_bytes:
@@ -128,7 +171,7 @@ class Collector:
                     space_bytes -= size_bytes
                 else:
                     del found[name]
-                    self.skipped += 1
+                    self.skip(name)
 
     def add(self, name: str, value: Any) -> None:
         self.add_members(((name, value),))
@@ -141,6 +184,21 @@ class Collector:
         if kind is int:
             return bool(INTEGER_LOWEST <= value < INTEGER_END)
         return bool(value - value == 0.0) if kind is float else kind is bool or value is None
+
+
+def flattened(document: dict[Any, Any], attributes: int = ATTRIBUTES, string_bytes: int = STRING_BYTES) -> Collector:
+    """Collect the attributes of an object that arrives without a topic, such as a line of a file.
+
+    They are those of an MQTT message with the same payload, but the object may state its own `topic`.
+    """
+    collector = Collector(attributes - 2, string_bytes)  # a message needs two for its topic and its payload
+    has_topic = "topic" in document and collector.is_valid(document["topic"])
+    collector.add_members(member for member in document.items() if not (has_topic and member[0] == "topic"))
+    collector.expand_lists(LIST_BYTES + encoded_bytes(collector.found))
+    collector.finish()
+    if has_topic:
+        collector.found["topic"] = document["topic"]
+    return collector
 
 
 def _fits(text: str, limit_bytes: int) -> bool:

@@ -7,6 +7,7 @@ their syntax and at least one number.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -15,7 +16,7 @@ import msgspec
 
 from cluster.payloads import senml
 from cluster.payloads.binary import decode_cbor, decode_msgpack
-from cluster.payloads.decoded import Batch, UndecodableError, check_size
+from cluster.payloads.decoded import BROKEN, Batch, UndecodableError, check_readings, check_size
 from cluster.payloads.influx import decode_lines, looks_like_lines
 from cluster.payloads.text import decode_damaged_json, is_binary, number_if_obvious, short_text, to_text
 from cluster.payloads.ultralight import decode_measures, looks_like_measures
@@ -30,6 +31,7 @@ CONTENT_TYPES: Final = {
     "application/x-msgpack": "msgpack",
     "application/vnd.msgpack": "msgpack",
 }
+OPAQUE: Final = "is in no known format"
 JSON_STARTS: Final = b'{["-0123456789tfn \t\r\n'
 """The bytes that JSON can start with. Checking them is much cheaper than a failed parse."""
 JSON_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -44,6 +46,8 @@ For CBOR they include tags, because a tag may enclose a map or array.
 """
 
 decode_strict_json = msgspec.json.Decoder().decode
+_JSON_LINES = re.compile(rb"\{[^\n]*\}[ \t\r]*+\n\s*+\{")
+_decode_lines = msgspec.json.Decoder().decode_lines
 
 
 def _decode_json(payload: bytes) -> Any:
@@ -51,6 +55,25 @@ def _decode_json(payload: bytes) -> Any:
         return decode_strict_json(payload)
     except JSON_ERRORS:
         return decode_damaged_json(_bounded_text(payload))
+
+
+def json_lines(payload: bytes) -> list[Any] | None:
+    """Decode a payload with one JSON object on each line, so that a broken line costs only its own reading.
+
+    Returns None for any other payload. Raises TooLargeError.
+    """
+    if not _JSON_LINES.match(payload):
+        return None
+    with suppress(*JSON_ERRORS):
+        return _decode_lines(payload)
+    check_size(payload)
+    lines = [line for line in payload.splitlines() if line.strip(b" \t\0")]
+    check_readings(len(lines))
+    documents = [BROKEN] * len(lines)
+    for number, line in enumerate(lines):
+        with suppress(UndecodableError):
+            documents[number] = _decode_json(line)
+    return documents
 
 
 def _bounded_text(payload: bytes) -> str:
@@ -100,7 +123,7 @@ def detect(payload: bytes) -> tuple[str, Any]:
     if looks_like_measures(text) and _has_number(batch := decode_measures(text)):
         return "ultralight", batch
     if not text or (short := short_text(payload)) is None:
-        raise UndecodableError("is in no known format")
+        raise UndecodableError(OPAQUE)
     return "text", number_if_obvious(short) if short[0] < "A" else short
 
 

@@ -32,7 +32,7 @@ def looks_like_lines(text: str) -> bool:
 def decode_lines(text: str) -> Batch:
     """Decode each line into a reading. The tags are its source. Raises TooLargeError."""
     check_count(text.count("\n") + text.count(","))
-    readings, skipped = [], 0
+    readings, skipped, copies = [], 0, set()
     for written in text.split("\n"):
         if not (line := written.strip()) or line[0] == "#":
             continue
@@ -43,11 +43,13 @@ def decode_lines(text: str) -> Batch:
         measurement = _unescaped(found[1])
         fields = [(name, _field(value)) for name, value in _pairs(found[3])]
         # Many senders write `temperature value=21.5`, where only the measurement names the quantity.
-        fields += [(measurement, value) for name, value in fields if name == "value"]
+        if copied := [(measurement, value) for name, value in fields if name == "value"]:
+            fields += copied
+            copies.add(("value", measurement))
         tags: Pairs = [(name, _unescaped(value)) for name, value in _pairs(found[2])]
         time_s = seconds_at(number_of(found[4])) if found[4] else None
         readings.append(Measured([("measurement", measurement), *fields], tags, time_s))
-    return Batch(readings, skipped)
+    return Batch(readings, skipped, frozenset(copies))
 
 
 def _pairs(text: str) -> list[tuple[str, str]]:

@@ -72,16 +72,26 @@ class ValueMapping:
                 if type(value) is str and name != "time"
             }
 
-    def candidates(self, name: str, levels: Mapping[str, str], document: Any, found: dict[str, Value]) -> Iterator[Any]:
-        """Yield the candidate values for the attribute `name`, in order of preference.
+    def candidates(
+        self, name: str, levels: Mapping[str, str], document: Any, found: dict[str, Value], own: Any = None
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the path and value of each candidate for the attribute `name`, in order of preference.
 
         Each configured path is looked up in the topic levels, then in the whole payload, then in the attributes found.
+
+        Args:
+            own: The reading, if it is one of several in the payload. Its values precede those of the payload.
         """
+        if name == "time" and type(own) is dict:  # the time of the envelope would be the same for all readings
+            for path in (*self.sources[name], name):
+                if (time_s := _seconds(value_at(own, path), self._zone)) is not None:
+                    yield path, time_s
         for path in self.sources[name]:
-            for value in (levels.get(path), value_at(document, path), found.get(path)):
+            in_reading = None if own is None else value_at(own, path)
+            for value in (levels.get(path), in_reading, value_at(document, path), found.get(path)):
                 converted = None if value is None else self.converted(name, value)
                 if converted is not None and (name not in self._numeric or _is_in_range(name, converted)):
-                    yield converted
+                    yield path, converted
 
 
 def _seconds(value: Any, zone: zoneinfo.ZoneInfo | None = None) -> float | None:
@@ -120,8 +130,8 @@ def child(node: Any, key: str) -> Any:
     return node.get(key) if type(node) is dict else None
 
 
-def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the time and position found in a payload's envelope, as (name, value) pairs.
+def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[str, str, Any]]:
+    """Yield the time and position found in a payload's envelope, as (name, path, value).
 
     The envelope is everything outside `content`, the part at a payload rule's `root`. Only the first position is used.
     Each value is yielded under its own path, and as `time`, `lat` or `lon`. Lists are not searched, because they hold
@@ -130,16 +140,17 @@ def time_and_position(document: dict[Any, Any], content: Any) -> Iterator[tuple[
     for key in _TIME_KEYS:
         if type(document.get(key)) in (str, int, float):
             if key != "time":
-                yield key, document[key]
+                yield key, key, document[key]
             if _seconds(document[key]) is not None:  # not an uptime
-                yield "time", document[key]
+                yield "time", key, document[key]
     has_position = type(content) is dict and any(key in content for keys in _POSITION_KEYS for key in keys)
     objects = [] if has_position else [("", document)]
     for prefix, node in objects:
         for keys in _POSITION_KEYS:
             position = [number_if_obvious(node.get(key)) for key in keys]
             if all(type(degrees) in (int, float) for degrees in position):
-                yield from zip((prefix + keys[0], prefix + keys[1], "lat", "lon"), position * 2, strict=True)
+                paths = prefix + keys[0], prefix + keys[1]
+                yield from zip((*paths, "lat", "lon"), paths * 2, position * 2, strict=True)
                 return
         inner = ((key, value) for key, value in node.items() if type(value) is dict and value is not content)
         for key, value in inner:

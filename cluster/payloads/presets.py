@@ -72,7 +72,7 @@ PRESETS: Final[dict[str, tuple[Preset, ...]]] = {
         Preset(
             "zigbee2mqtt/{device...}",
             _NAMED_BY_TOPIC | {"time": ["last_seen"]},
-            unless=r"/(bridge|set|get)(/|$)|/availability$",
+            unless=r"/(bridge|set|get)(/|$)|/(availability|action)$",
         ),
     ),
     "tasmota": (

@@ -14,14 +14,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta
 
-from cluster.payloads.decoded import Batch, UndecodableError, Value
+from cluster.payloads.decoded import TooLargeError, TooManyReadingsError, UndecodableError, Value, check_readings
 from cluster.payloads.devices import DeviceTable
-from cluster.payloads.flattening import INTEGER_LOWEST, NAME_BYTES, Collector, named_values
+from cluster.payloads.documents import UNDECODED, add_document, add_envelope
+from cluster.payloads.flattening import ATTRIBUTES, INTEGER_LOWEST, NAME_BYTES, STRING_BYTES, Collector, encoded_bytes
 from cluster.payloads.formats import (
     DECODERS,
     JSON_ERRORS,
@@ -29,16 +30,16 @@ from cluster.payloads.formats import (
     decode_strict_json,
     detect,
     format_of_content_type,
+    json_lines,
 )
-from cluster.payloads.mapping import child, time_and_position
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules
-from cluster.payloads.senml import is_pack, resolve_pack
+from cluster.payloads.senml import is_pack
+from cluster.payloads.sharing import Described, described
 from cluster.payloads.sparkplug import SparkplugDecoder, is_sparkplug_topic
+from cluster.payloads.splitting import parts_of
 from cluster.payloads.text import short_text
 from cluster.payloads.unread import NO_ROOT, NO_VALUES, TOO_LARGE, UNKNOWN_ALIASES, DecodingLosses
 
-ATTRIBUTES: Final = 256
-STRING_BYTES: Final = 64 * 1024
 PUBLICATION_BYTES: Final = 1 << 20
 
 _KNOWN_TOPICS = 50_000
@@ -52,8 +53,21 @@ _NOTHING_FIXED: Final[Mapping[str, Value]] = {}
 _FlatName = Annotated[str, Meta(min_length=1, max_length=NAME_BYTES // 4)]
 _FlatValue = Annotated[int, Meta(ge=INTEGER_LOWEST, le=2**63 - 1)] | float | str | bool | None
 _decode_flat = msgspec.json.Decoder(dict[_FlatName, _FlatValue]).decode
+_decode_flat_list = msgspec.json.Decoder(list[dict[_FlatName, _FlatValue]]).decode
 _decode_object = msgspec.json.Decoder(dict).decode
 _decode_number = msgspec.json.Decoder(int | float).decode
+
+
+class _Message(NamedTuple):
+    """A message, with everything that decides how it is read."""
+
+    topic: str
+    payload: bytes
+    meaning: TopicMeaning
+    content_type: str | None
+    user: str | None
+    fixed: Mapping[str, Value]
+    """The values that the user's role sets."""
 
 
 def _read_word(payload: bytes, meaning: TopicMeaning) -> dict[str, Value] | None:
@@ -136,10 +150,42 @@ class PayloadReader:
         """The number of payload values that did not become attributes."""
         return self.losses.skipped
 
+    def readings(
+        self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
+    ) -> list[dict[str, Value]]:
+        """Return the attributes of each reading in a message, in order. The arguments are those of `attributes`.
+
+        There is at least one, and exactly one unless the topic's rule has `split`.
+
+        Raises:
+            TooManyReadingsError: The message is too large to be split.
+        """
+        meaning = self.meaning(topic)
+        if not meaning.split:
+            return [self.attributes(topic, payload, taken, content_type)]
+        capacity = self.attributes_max - taken - 1 - len(meaning.attributes)
+        try:
+            found = self._read_flat_list(topic, payload, capacity) if meaning.is_plain else None
+            if found is None:
+                message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
+                collectors, problem = self._split(message, capacity)
+                found = [one.finish() for one in collectors]
+                if problem:
+                    self.losses.record(topic, payload, self.client_id, meaning, problem)
+                if lossy := [one for one in collectors if one.skipped]:
+                    self.losses.record_skipped(topic, self.client_id, sum(one.skipped for one in lossy), lossy[0].skips)
+        except TooLargeError as error:
+            self.losses.record(topic, payload, self.client_id, meaning, f"{error} and was refused")
+            raise _refusal(error) from None
+        levels = {**meaning.attributes, "topic": topic}
+        for one in found:
+            one.update(levels)
+        return found
+
     def attributes(
         self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
     ) -> dict[str, Value]:
-        """Return a new dict with the attributes of one message.
+        """Return a new dict with the attributes of a whole message, whether or not its rule has `split`.
 
         Payloads and values that yield no attribute are recorded in `losses`.
 
@@ -163,10 +209,15 @@ class PayloadReader:
                 found = _read_word(payload, meaning)
         if not found:
             collector = Collector(capacity, self.string_bytes)
-            if problem := self._collect(collector, topic, payload, meaning, content_type, self.user, _NOTHING_FIXED):
+            message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
+            problem, count = self._collect(collector, message)
+            found = collector.finish()
+            if problem:
                 self.losses.record(topic, payload, self.client_id, meaning, problem)
-            self.losses.skipped += collector.skipped
-            found = collector.found
+            if count > 1 and not meaning.split:
+                self.losses.record_unsplit(topic, self.client_id, count)
+            if collector.skipped:
+                self.losses.record_skipped(topic, self.client_id, collector.skipped, collector.skips)
         # Set these last, so that a payload cannot spoof its topic.
         if meaning.attributes:
             found |= meaning.attributes
@@ -185,8 +236,33 @@ class PayloadReader:
         """
         meaning = self.meaning(topic)
         collector = Collector(self.attributes_max - len(meaning.attributes) - 1, self.string_bytes)
-        self._collect(collector, topic, payload, meaning, content_type, user, fixed)
-        return {**collector.found, **meaning.attributes, "topic": topic}
+        self._collect(collector, _Message(topic, payload, meaning, content_type, user, fixed))
+        return {**collector.finish(), **meaning.attributes, "topic": topic}
+
+    def readings_again(
+        self, topic: str, payload: bytes, content_type: str | None, user: str, fixed: Mapping[str, Value]
+    ) -> list[dict[str, Value]]:
+        """Like `attributes_again`, but return each reading. Raises TooManyReadingsError."""
+        message = _Message(topic, payload, self.meaning(topic), content_type, user, fixed)
+        return [attributes for attributes, _ in self._read_again(message, traces=False)]
+
+    def describe(self, topic: str, payload: bytes, content_type: str | None = None, user: str = "") -> list[Described]:
+        """Like `readings_again`, but also report which names share a value, and what was skipped. This is slow."""
+        message = _Message(topic, payload, self.meaning(topic), content_type, user, _NOTHING_FIXED)
+        return [described(*one) for one in self._read_again(message, traces=True)]
+
+    def _read_again(self, message: _Message, *, traces: bool) -> list[tuple[dict[str, Value], Collector]]:
+        levels = {**message.meaning.attributes, "topic": message.topic}
+        capacity = self.attributes_max - len(levels)
+        if message.meaning.split:
+            try:
+                collectors, _ = self._split(message, capacity, traces=traces)
+            except TooLargeError as error:
+                raise _refusal(error) from None
+        else:
+            collectors = [Collector(capacity, self.string_bytes, traces=traces)]
+            self._collect(collectors[0], message)
+        return [({**one.finish(), **levels}, one) for one in collectors]
 
     def record_too_large(self, topic: str, payload: bytes) -> None:
         """Record that the caller dropped a payload's attributes, because the publication would be too large."""
@@ -226,6 +302,21 @@ class PayloadReader:
             return None
         return found if len(found) <= capacity and "topic" not in found else None
 
+    def _read_flat_list(self, topic: str, payload: bytes, capacity: int) -> list[dict[str, Value]] | None:
+        """Like `_read_flat`, for one such object or a list of them. Raises TooLargeError."""
+        if payload.rfind(b"{") == 0:
+            return [one] if (one := self._read_flat(payload, capacity)) else None
+        if payload[:1] != b"[" or len(payload) > self.string_bytes or _BACKSLASH in payload or b'"topic"' in payload:
+            return None
+        try:
+            found = _decode_flat_list(payload)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return None
+        if not found or not all(found) or max(map(len, found)) > capacity or is_pack(found):
+            return None
+        check_readings(len(found), len(found) * len(topic))
+        return found
+
     def _read_nested(self, topic: str, payload: bytes, capacity: int, meaning: TopicMeaning) -> dict[str, Value] | None:
         """The fast path for a valid JSON object with nested objects. Return None for any other payload."""
         try:
@@ -236,124 +327,149 @@ class PayloadReader:
         collector.add_members(document.items())
         if collector.lists and meaning.lists:
             collector.expand_lists(self.space_bytes(topic, payload))
-        if collector.found:
-            self.losses.skipped += collector.skipped
-        return collector.found
+        found = collector.found
+        if found and collector.skipped:
+            found = collector.finish()
+            self.losses.record_skipped(topic, self.client_id, collector.skipped, collector.skips)
+        return found
 
-    def _collect(
-        self,
-        collector: Collector,
-        topic: str,
-        payload: bytes,
-        meaning: TopicMeaning,
-        content_type: str | None,
-        user: str | None,
-        fixed: Mapping[str, Value],
-    ) -> str:
-        """Add a payload's attributes to `collector`.
+    def _collect(self, collector: Collector, message: _Message) -> tuple[str, int]:
+        """Add the attributes of a whole message to `collector`.
 
-        Returns the reason if the payload itself yields no attributes, otherwise "".
+        Returns the reason if the payload itself yields no attributes, otherwise "", and the number of its readings.
         """
-        if not payload:
-            return ""  # an empty message clears a retained one, and is no reading
-        document, problem = None, ""
+        if not message.payload:
+            return "", 0  # an empty message clears a retained one, and is no reading
+        meaning = message.meaning
+        document, problem, count = None, "", 0
         if meaning.format != "none":
             try:
-                document = self._decode(collector, topic, payload, meaning, content_type, user)
+                document, text = self._decode(message)
             except UndecodableError as error:
                 problem = str(error)
             else:
-                document, problem = self._flatten(collector, document, meaning, topic, payload)
+                if text:
+                    collector.add(meaning.value, text)
+                    collector.whole = meaning.value
+                document, problem, count = add_document(collector, document, meaning, message.topic)
+                self._expand_lists(collector, message)
+                problem = problem or ("" if collector.found else NO_ROOT if meaning.root else NO_VALUES)
         if not meaning.is_plain:
-            self._add_configured(collector, topic, document, meaning, fixed)
-        return problem
+            self._add_configured(collector, message, document)
+        return problem, count
 
-    def _decode(
-        self,
-        collector: Collector,
-        topic: str,
-        payload: bytes,
-        meaning: TopicMeaning,
-        content_type: str | None,
-        user: str | None,
-    ) -> Any:
-        """Decode a payload in the format that its rule, content type, topic or bytes indicate, in that order."""
+    def _split(self, message: _Message, capacity: int, *, traces: bool = False) -> tuple[list[Collector], str]:
+        """Collect each reading of a message. Raises TooLargeError.
+
+        Returns at least one collector, and the reason if the payload yields no attributes, otherwise "".
+        """
+        meaning, payload = message.meaning, message.payload
+        groups, problem = [], ""
+        if payload and meaning.format != "none":
+            try:
+                lines = json_lines(payload) if meaning.format in (AUTO, "json") else None
+                groups = parts_of(lines or self._decode(message, splits=True)[0], meaning.root)
+                problem = NO_ROOT if meaning.root else NO_VALUES
+            except TooLargeError:
+                raise
+            except UndecodableError as error:
+                problem = str(error)
+        collectors: list[Collector] = []
+        lost = Collector(capacity, self.string_bytes, traces=traces)  # counts what belongs to no reading
+        shared, envelope, size_bytes = lost, None, 0
+        for envelope, readings, skipped, copies in groups:
+            if skipped and is_sparkplug_topic(message.topic):
+                problem = UNKNOWN_ALIASES
+            lost.skip("", UNDECODED, skipped)
+            shared = Collector(capacity, self.string_bytes, traces=traces)
+            add_envelope(shared, envelope, readings[0] if readings else None, meaning)
+            self._expand_lists(shared, message)
+            lost.take_skips(shared)
+            for reading in readings:
+                collector = Collector(capacity, self.string_bytes, traces=traces)
+                if type(reading) is dict:
+                    collector.add_members(reading.items())
+                elif type(reading) is list:
+                    collector.queue_list(reading)
+                elif reading is not None:
+                    collector.add(meaning.value, reading)
+                if not (collector.found or (collector.lists and meaning.lists)):
+                    lost.take_skips(collector)
+                    lost.skip("", "empty readings", int(not collector.skipped and len(readings) > 1))
+                    continue
+                if shared.found:
+                    collector.add_members(one for one in shared.found.items() if one[0] not in collector.found)
+                if collector.lists:
+                    self._expand_lists(collector, message)
+                if collector.copies is not None:
+                    collector.copies += (*copies, *(shared.copies or ()))
+                if not meaning.is_plain:
+                    self._add_configured(collector, message, envelope, reading)
+                    check_readings(0, size_bytes := size_bytes + encoded_bytes(collector.found))
+                collectors.append(collector)
+        check_readings(0, size_bytes + len(collectors) * len(message.topic))
+        if collectors:
+            collectors[0].take_skips(lost)
+            return collectors, ""
+        lost.found = shared.found
+        if payload and not meaning.is_plain:
+            self._add_configured(lost, message, envelope)
+        return [lost], problem
+
+    def _decode(self, message: _Message, *, splits: bool = False) -> tuple[Any, str | None]:
+        """Decode a payload in the format that its rule, content type, topic or bytes indicate, in that order.
+
+        Returns the document, and the whole payload if it is also an attribute, like any other short text.
+        """
+        topic, payload, meaning, content_type, user, _ = message
         if meaning.format == "sparkplug":
-            return self.sparkplug.decode(topic, payload, user)
+            return self.sparkplug.readings(topic, payload, user, splits=splits), None
         if meaning.format != AUTO:
-            return DECODERS[meaning.format](payload)
+            return DECODERS[meaning.format](payload), None
         if content_type and (declared := format_of_content_type(content_type)):
             with suppress(UndecodableError):
-                return DECODERS[declared](payload)
+                return DECODERS[declared](payload), None
         if payload[0] in JSON_STARTS:
             try:
-                return decode_strict_json(payload)
+                return decode_strict_json(payload), None
             except JSON_ERRORS:
                 pass
-        if topic[0] == "s" and is_sparkplug_topic(topic) and short_text(payload) is None:
-            return self.sparkplug.decode(topic, payload, user)
+        if is_sparkplug_topic(topic) and short_text(payload) is None:
+            return self.sparkplug.readings(topic, payload, user, splits=splits), None
         name, document = detect(payload)
-        if name in ("influx", "ultralight") and not meaning.root and (text := short_text(payload)):
-            collector.add(meaning.value, text)  # like any other short text
-        return document
+        return document, short_text(payload) if name in ("influx", "ultralight") and not meaning.root else None
 
-    def _flatten(
-        self, collector: Collector, document: Any, meaning: TopicMeaning, topic: str, payload: bytes
-    ) -> tuple[Any, str]:
-        """Add a decoded payload's values to `collector`.
+    def _expand_lists(self, collector: Collector, message: _Message) -> None:
+        if collector.lists and message.meaning.lists:
+            # Split readings travel without the payload, and measuring it for each of them would take too long.
+            payload = b"" if message.meaning.split else message.payload
+            collector.expand_lists(self.space_bytes(message.topic, payload))
 
-        Returns the document in plain types, and the reason if it has no values, otherwise "".
-        """
-        content, problem = document, NO_VALUES
-        for key in meaning.root:
-            content, problem = child(content, key), NO_ROOT
-        if type(content) is list and is_pack(content):
-            with suppress(UndecodableError):
-                content = resolve_pack(content)
-        kind = type(content)
-        if kind is dict:
-            collector.add_members(content.items())
-        elif kind is Batch:
-            collector.skipped += content.skipped
-            if content.skipped and is_sparkplug_topic(topic):
-                problem = UNKNOWN_ALIASES
-            collector.add_members((newest := content.newest()).items())
-            if len(content.readings) > 1:
-                collector.queue_list([one.attributes() for one in content.readings[: collector.capacity]])
-            document = document if meaning.root else newest
-        elif kind is list:
-            if meaning.lists and content and type(content[-1]) is dict and not any(named_values(content[-1:])):
-                collector.add_members(content[-1].items())  # a batch of readings, of which the last is the newest
-            collector.queue_list(content)
-        elif content is not None:
-            collector.add(meaning.value, content)
-        is_root_empty = bool(meaning.root) and not collector.found and not collector.lists
-        if meaning.root and type(document) is dict:
-            outside = document.items() if meaning.keeps_paths else time_and_position(document, content)
-            collector.add_members(member for member in outside if member[0] not in collector.found)
-        if collector.lists and meaning.lists:
-            collector.expand_lists(self.space_bytes(topic, payload))
-        return document, problem if is_root_empty or not collector.found else ""
-
-    def _add_configured(
-        self, collector: Collector, topic: str, document: Any, meaning: TopicMeaning, fixed: Mapping[str, Value]
-    ) -> None:
+    def _add_configured(self, collector: Collector, message: _Message, document: Any, own: Any = None) -> None:
         """Add the attributes from the payload rule's mapping and from the device table.
 
-        If there are then too many attributes, the payload's last values are dropped.
+        Args:
+            own: The reading, if the message is split.
         """
-        found, levels = collector.found, meaning.attributes | {"topic": topic}
+        meaning = message.meaning
+        found, levels = collector.found, meaning.attributes | {"topic": message.topic}
         added: dict[str, Value] = {}
         if (mapping := meaning.mapping) is not None:
             for name in mapping.sources:
-                for value in filter(collector.is_valid, mapping.candidates(name, levels, document, found)):
-                    added[name] = value
-                    break
+                for path, value in mapping.candidates(name, levels, document, found, own):
+                    if collector.is_valid(value):
+                        added[name] = value
+                        if collector.copies is not None:
+                            short = path.removeprefix(".".join((*meaning.root, "")))
+                            collector.copies += ((name, path), (name, short))
+                        break
             mapping.convert_numbers(found)
         if (devices := self.devices) is not None:
-            sources = (fixed, levels, added, found)
+            sources = (message.fixed, levels, added, found)
             added |= devices.row(next((one[devices.key] for one in sources if devices.key in one), None))
         if added:
-            merged = added | found | added
-            collector.found = dict(list(merged.items())[: max(collector.capacity, 0)])
-            collector.skipped += len(merged) - len(collector.found)
+            collector.put_first(added)
+
+
+def _refusal(error: TooLargeError) -> TooManyReadingsError:
+    return TooManyReadingsError(f"the payload {error}, which is too much to split; send it in several messages")

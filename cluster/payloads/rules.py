@@ -36,6 +36,7 @@ class PayloadRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     numbers: bool | list[str] = False
     lists: bool = True
     timezone: str = "UTC"
+    split: bool = False
 
 
 class TopicMeaning(msgspec.Struct, frozen=True):
@@ -58,6 +59,8 @@ class TopicMeaning(msgspec.Struct, frozen=True):
 
     Set for presets, so that a preset's `root` does not break filters that use the full paths.
     """
+    split: bool = False
+    """Whether each reading of a message is a publication of its own."""
 
 
 class CompiledRule:
@@ -84,8 +87,9 @@ class CompiledRule:
         mapping = ValueMapping(sources, rule.numbers, rule.timezone) if sources or rule.numbers else None
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
-        keeps_paths = rule.preset is not None
-        self._meaning = TopicMeaning({}, root, rule.value, rule.format, rule.lists, mapping, is_plain, keeps_paths)
+        self._meaning = TopicMeaning(
+            {}, root, rule.value, rule.format, rule.lists, mapping, is_plain, rule.preset is not None, rule.split
+        )
 
     def meaning(self, topic: str) -> TopicMeaning | None:
         """Return how this payload rule reads the topic's messages, or None if the topic does not match."""

@@ -1,8 +1,8 @@
 """Resolves a SenML pack (RFC 8428), in its JSON or CBOR representation, into readings.
 
 Base fields apply to their own record and all later ones, until they are redefined. The records that share a base name
-and a time form one reading. The base name becomes `device` instead of a prefix of each name, so that one filter such as
-`temp > 25` covers all devices.
+and a time form one reading, until a name repeats. The base name becomes `device` instead of a prefix of each name, so
+that one filter such as `temp > 25` covers all devices.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ def resolve_pack(pack: Any) -> Batch:
         raise UndecodableError("is not a SenML pack, which is a list of records")
     check_count(len(pack))
     base: dict[str, Any] = {}
-    readings: dict[tuple[str, float], Measured] = {}
+    readings: dict[tuple[str, float, int], Measured] = {}
+    repeats: dict[tuple[str, float, str], int] = {}
+    copies: set[tuple[str, str]] = set()
     skipped = 0
     for written in pack:
         if type(written) is not dict:
@@ -45,12 +47,14 @@ def resolve_pack(pack: Any) -> Batch:
         record = {_CBOR_LABELS.get(label, label): value for label, value in written.items()}
         base.update((field, record[field]) for field in _BASE_FIELDS if field in record)
         base_name, time_s = _text(base.get("bn")), _sum(base.get("bt", 0), record.get("t", 0))
-        if values := _values(record, base, base_name):
-            key = base_name, time_s if time_s == time_s else 0
-            if key not in readings:
-                readings[key] = _reading(*key)
+        if values := _values(record, base, base_name, copies):
+            time_s = time_s if time_s == time_s else 0
+            named = base_name, time_s, values[0][0]
+            repeats[named] = repeats.get(named, 0) + 1
+            if (key := (base_name, time_s, repeats[named])) not in readings:
+                readings[key] = _reading(base_name, time_s)
             readings[key].values.extend(values)
-    return Batch(list(readings.values()), skipped)
+    return Batch(list(readings.values()), skipped, frozenset(copies))
 
 
 def _reading(base_name: str, time_s: float) -> Measured:
@@ -58,8 +62,11 @@ def _reading(base_name: str, time_s: float) -> Measured:
     return Measured([], source, time_s) if time_s >= _ABSOLUTE_FROM_S else Measured([], source, None, time_s)
 
 
-def _values(record: dict[Any, Any], base: dict[str, Any], base_name: str) -> Pairs:
-    """Return a record's value, sum and unit. A record without a name is named after its unit, or else `value`."""
+def _values(record: dict[Any, Any], base: dict[str, Any], base_name: str, copies: set[tuple[str, str]]) -> Pairs:
+    """Return a record's value, sum and unit. A record without a name is named after its unit, or else `value`.
+
+    If the value gets further names, they are added to `copies`.
+    """
     unit = _text(record.get("u", base.get("bu")))
     own_name = _text(record.get("n"))
     names = [own_name or unit or "value"]
@@ -67,6 +74,8 @@ def _values(record: dict[Any, Any], base: dict[str, Any], base_name: str) -> Pai
         names.append(unit)
     if base_name[-1:].isalpha() and own_name[:1].isalpha():
         names.append(base_name + own_name)  # without a separator, the base name is the first part of a word
+    if len(names) > 1:
+        copies.update((names[0], name) for name in names[1:])
     values = [record[label] for label in ("vs", "vb") if label in record]
     if "v" in record:
         values.append(_sum(base.get("bv", 0), record["v"]))
@@ -83,6 +92,8 @@ def _text(value: Any) -> str:
 
 
 def _sum(base: Any, own: Any) -> float:
+    if type(base) is int and not base and type(own) is float:
+        return own
     terms = number_if_obvious(base), number_if_obvious(own)
     if all(type(term) is float or (type(term) is int and abs(term) < 2**64) for term in terms):
         total: float = terms[0] + terms[1]

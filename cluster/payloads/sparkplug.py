@@ -1,8 +1,11 @@
 """Decodes Sparkplug B payloads, which are Protocol Buffers messages on `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`.
 
+The topic may have a prefix, such as one that a bridge has added.
+
 A birth message (NBIRTH, DBIRTH) declares each metric's name, data type and numeric alias. Later data messages may carry
-only the alias and the raw value, so the decoder stores the declarations. They are kept in memory only: Sparkplug
-requires an edge node to repeat its births whenever it reconnects.
+only the alias and the raw value, so the decoder stores the declarations. A connection point also saves them
+(`take_changes`, `restore`): an edge node repeats its births when it reconnects, but behind a bridge it never notices
+that this broker has restarted.
 
 Payloads are decoded before they are authorised, so declarations are stored per user. Otherwise a forged birth could
 rename another user's metrics. When the store is full, the user who occupies most of it loses the oldest declarations.
@@ -10,11 +13,15 @@ rename another user's metrics. When the store is full, the user who occupies mos
 
 from __future__ import annotations
 
+import re
 import struct
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from cluster.payloads.decoded import BROKEN, Batch, Measured, Pairs, UndecodableError, check_count, check_size
 
@@ -29,7 +36,9 @@ Each metric is estimated as _ENTRY_BYTES plus its name.
 
 _ENTRY_BYTES: Final = 250
 _NAME_CHARACTERS: Final = 256
-_ARRAY_ELEMENTS: Final = 256
+_TOPIC = re.compile(r"(?:^|/)(spBv1\.0/[^/]*/[ND](?:BIRTH|DEATH|DATA|CMD)/.*)", re.DOTALL)
+_SIMULTANEOUS_MS: Final = 1000
+"""Metrics that were captured within this time of the newest one form one reading, also in a split message."""
 _SCHEMA: Final = {
     "Payload": "uint64 timestamp 1, Metric metrics 2",
     "Template": "Metric metrics 2, bool is_definition 5",
@@ -55,6 +64,10 @@ class _Declared(NamedTuple):
     size_bytes: int
 
 
+SavedBirth = tuple[str, tuple[str, ...], _Declared]
+"""The stored form of a birth's declarations: the user, the edge node or device, and what it has declared."""
+
+
 @cache
 def payload_class() -> Any:
     """Return the message class for payloads. It is built from _SCHEMA, so it works with any version of protobuf."""
@@ -74,7 +87,15 @@ def payload_class() -> Any:
 
 def is_sparkplug_topic(topic: str) -> bool:
     """Return whether a topic carries Sparkplug B payloads. The state messages of host applications are JSON."""
-    return topic.startswith(NAMESPACE) and not topic.startswith("STATE/", len(NAMESPACE))
+    if topic.startswith(NAMESPACE):
+        return not topic.startswith("STATE/", len(NAMESPACE))
+    return NAMESPACE in topic and _TOPIC.search(topic) is not None
+
+
+def _levels(topic: str) -> tuple[str, list[str]]:
+    """Return a topic's prefix, and its levels from the namespace on. Any first level may stand for the namespace."""
+    start = found.start(1) if (found := _TOPIC.search(topic)) else 0
+    return topic[:start], topic[start:].split("/")
 
 
 class SparkplugDecoder:
@@ -88,15 +109,37 @@ class SparkplugDecoder:
         """
         self._sizes: Counter[str] = Counter()
         self.size_bytes = 0
+        self.changes: dict[tuple[str, tuple[str, ...]], _Declared | None] | None = None
+        """The declarations that have yet to be saved, with None for evicted ones. None until `restore` is called."""
 
-    def decode(self, topic: str, payload: bytes, user: str | None) -> Batch:
-        """Decode a Sparkplug B payload into a batch of readings.
+    def restore(self, records: Iterable[bytes]) -> None:
+        """Load the records that `take_changes` has returned before a restart, and track changes from now on."""
+        self.changes = {}
+        for record in records:
+            self._store(*msgspec.msgpack.decode(record, type=SavedBirth))
 
-        The current metrics form one reading, which is preceded by a reading for each historical time. Metrics with an
-        unknown alias are counted in `skipped`.
+    def take_changes(self) -> list[tuple[bytes, bytes]]:
+        """Return the key and the record of each changed declaration. An empty record means that it is deleted."""
+        changes, self.changes = self.changes or {}, {}
+        encode = msgspec.msgpack.encode
+        return [(sha256(encode(key)).digest(), encode((*key, one)) if one else b"") for key, one in changes.items()]
+
+    def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
+        """Like `decode`, but name a command's metrics `command.NAME`, because nothing has measured their values."""
+        batch = self.decode(topic, payload, user, splits=splits)
+        if _levels(topic)[1][2:3] in (["NCMD"], ["DCMD"]):
+            for one in batch.readings:
+                one.values[:] = [(f"command.{name}", value) for name, value in one.values]
+        return batch
+
+    def decode(self, topic: str, payload: bytes, user: str | None, *, splits: bool = False) -> Batch:
+        """Decode a Sparkplug B payload into a batch of readings, oldest first.
+
+        Metrics with an unknown alias are counted in `skipped`.
 
         Args:
             user: Whose declarations to use and update. None uses and stores none.
+            splits: Whether the current metrics of a data message form a reading for each time, instead of one.
 
         Raises:
             UndecodableError: The payload is not Sparkplug B, or is too large.
@@ -110,11 +153,14 @@ class SparkplugDecoder:
             raise UndecodableError("is not valid Sparkplug B") from error
         metrics: list[tuple[str, Any]] = []
         _gather(message.metrics, "", metrics)
-        levels = topic.split("/")
-        key = (*levels[:2], *levels[3:])
+        prefix, levels = _levels(topic)
+        key = (prefix + levels[0], *levels[1:2], *levels[3:])
         is_birth = levels[2:3] in (["NBIRTH"], ["DBIRTH"])
-        declared = _declarations(metrics, len(topic)) if is_birth else self._take(user, key)
+        known = self._take(user, key)
+        declared = _declarations(metrics, len(topic)) if is_birth else known
         if user is not None and declared is not None:
+            if self.changes is not None and declared is not known and declared != known:
+                self.changes[user, key] = declared
             self._store(user, key, declared)
         names, types, _ = declared or _Declared({}, {}, 0)
 
@@ -134,7 +180,8 @@ class SparkplugDecoder:
                     metrics += members
             else:
                 named.append((name, metric, _value(metric, metric.datatype or types.get(name, 0))))
-        return Batch(_readings(named, source, sent_ms), skipped)
+        labels = (("message_type", levels[2]),) if source else ()
+        return Batch(_readings(named, Measured([], source, labels=labels), sent_ms, is_birth, splits), skipped)
 
     def _take(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
         """Remove and return the declarations for an edge node or device."""
@@ -153,26 +200,38 @@ class SparkplugDecoder:
         self.size_bytes += declared.size_bytes
         while self.size_bytes > DECLARED_BYTES:
             largest = max(self._sizes, key=self._sizes.__getitem__)
-            self._take(largest, next(iter(self._declared[largest])))
+            self._take(largest, oldest := next(iter(self._declared[largest])))
+            if self.changes is not None:
+                self.changes[largest, oldest] = None
 
 
-def _readings(named: list[tuple[str, Any, Any]], source: Pairs, sent_ms: int) -> list[Measured]:
-    """Group Sparkplug metrics into readings by timestamp, with the current reading last.
+def _readings(
+    named: list[tuple[str, Any, Any]], blank: Measured, sent_ms: int, is_birth: bool, splits: bool
+) -> list[Measured]:
+    """Group Sparkplug metrics into readings by the time of their capture, with the current reading last.
 
-    `named` holds (name, metric, value) triples. A value is past if it is marked as historical, or if the payload has a
-    later value for the same name.
+    `named` holds (name, metric, value) triples, and `blank` what all readings have in common. A value is past if it is
+    marked as historical, or if the payload has a later value for the same name.
     """
     latest_ms: dict[str, int] = {}
     for name, metric, _ in named:
-        latest_ms[name] = max(latest_ms.get(name, 0), 0 if metric.is_historical else metric.timestamp)
-    current = Measured([], source, sent_ms / 1000 or None)
-    past: dict[int, Measured] = {}
+        if not metric.is_historical:
+            latest_ms[name] = max(latest_ms.get(name, 0), metric.timestamp or sent_ms)
+    # A birth states what holds when it is sent, however long ago each value last changed.
+    current_ms = sent_ms if is_birth else max(latest_ms.values(), default=sent_ms)
+    readings: dict[tuple[bool, int, bool, int], Measured] = {}
+    repeats: Counter[tuple[str, int, bool]] = Counter()
     for name, metric, value in named:
-        reading, at_ms = current, metric.timestamp
-        if 0 < at_ms < sent_ms and (metric.is_historical or at_ms < latest_ms[name]):
-            reading = past.setdefault(at_ms, Measured([], source, at_ms / 1000))
-        reading.values.append((name, value))
-    return [one for one in (*past.values(), current) if one.values]
+        at_ms, is_live = metric.timestamp or sent_ms, not metric.is_historical
+        is_older = splits and not is_birth and at_ms < current_ms - _SIMULTANEOUS_MS
+        is_current = is_live and at_ms == latest_ms[name] and not is_older
+        at_ms = current_ms if is_current else at_ms
+        repeats[name, at_ms, is_live] += splits
+        if (key := (is_current, at_ms, is_live, repeats[name, at_ms, is_live])) not in readings:
+            labels = (*blank.labels, ("historical", not is_live))
+            readings[key] = blank._replace(values=[], time_s=at_ms / 1000 or None, labels=labels, is_live=is_live)
+        readings[key].values.append((name, value))
+    return [readings[key] for key in sorted(readings)]
 
 
 def _gather(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
@@ -217,7 +276,7 @@ def _value(metric: Any, datatype: int) -> Any:
 
 
 def _array(data: bytes, code: str) -> list[float]:
-    count = min(len(data) // struct.calcsize(f"<{code}"), _ARRAY_ELEMENTS)
+    count = len(data) // struct.calcsize(f"<{code}")
     return list(struct.unpack_from(f"<{count}{code}", data))
 
 

@@ -1,4 +1,4 @@
-"""Counts the payloads that yield no attributes, and keeps a sample for each of the latest topics.
+"""Counts and reports what filters cannot see of payloads, and keeps a sample for each of the latest topics.
 
 Recording a sample is cheap. The search for a setting that would read it runs only when an operator asks.
 """
@@ -6,12 +6,13 @@ Recording a sample is cheap. The search for a setting that would read it runs on
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from cluster.payloads.decoded import UndecodableError
-from cluster.payloads.formats import DECODERS, JSON_ERRORS, decode_strict_json, detect
+from cluster.payloads.formats import DECODERS, JSON_ERRORS, OPAQUE, decode_strict_json, detect
 from cluster.payloads.rules import AUTO, TopicMeaning
 from cluster.payloads.sparkplug import SparkplugDecoder
 
@@ -19,6 +20,8 @@ TOPICS_KEPT: Final = 20
 KEPT_BYTES: Final = 8192
 """A longer payload is truncated, and no format is suggested for it."""
 SAMPLE_CHARACTERS: Final = 200
+TOPICS_LOGGED: Final = 1000
+"""Maximum number of topics for which each kind of loss is logged."""
 
 NO_ROOT: Final = "has no values at the rule's root"
 NO_VALUES: Final = "has no value that can be an attribute"
@@ -48,6 +51,14 @@ class DecodingLosses:
         """The number of values that did not become attributes: broken, too many, too long or wrongly named."""
         self._samples: dict[str, _Sample] = {}
         """By topic, least recent first."""
+        self._incomplete: dict[tuple[str, str], tuple[str, str, int]] = {}
+        """The latest (client id, problem, count) of payloads that were read in part, by topic and kind of loss."""
+        self.latest = ""
+        """The problem of the latest such payload."""
+        self.notices: list[str] = []
+        """The lines that wait for the log."""
+        self._logged: defaultdict[str, set[int]] = defaultdict(set)
+        """The hashes of the topics that have been logged, by kind of loss."""
 
     def record(self, topic: str, payload: bytes, client_id: str, meaning: TopicMeaning, problem: str) -> None:
         """Count an unread payload. `problem` completes the sentence "The payload ..."."""
@@ -57,13 +68,54 @@ class DecodingLosses:
         self._samples[topic] = _Sample(client_id, payload[:KEPT_BYTES], len(payload), problem, meaning, count)
         if len(self._samples) > TOPICS_KEPT:
             del self._samples[next(iter(self._samples))]
+        if problem != OPAQUE:  # that is ordinary MQTT, unless a sink needs the values, which then logs it
+            self._log("aliases" if problem == UNKNOWN_ALIASES else "unread", topic, f"{problem}; filters see no values")
+
+    def record_skipped(self, topic: str, client_id: str, count: int, skips: list[tuple[str, str]]) -> None:
+        """Count a payload's skipped values. `skips` has the name and the reason for the first of them."""
+        self.skipped += count
+        name, reason = skips[0]
+        first = f"{name[:SAMPLE_CHARACTERS]!a} is {reason}" if name else f"they are {reason}"
+        self._record_incomplete("skipped", topic, client_id, f"has values that were skipped ({count:,}): {first}")
+
+    def record_unsplit(self, topic: str, client_id: str, count: int) -> None:
+        """Record a payload with several readings, on a topic whose rule does not split them."""
+        problem = (
+            f"has {count:,} readings, of which filters, rules and tables see at most the newest; "
+            "set `split: true` in this topic's entry of `mqtt.payloads` to publish each"
+        )
+        self._record_incomplete("unsplit", topic, client_id, problem)
+
+    def _record_incomplete(self, kind: str, topic: str, client_id: str, problem: str) -> None:
+        key, self.latest = (topic[:SAMPLE_CHARACTERS], kind), problem
+        self._incomplete[key] = client_id, problem, self._incomplete.pop(key, ("", "", 0))[2] + 1
+        if len(self._incomplete) > TOPICS_KEPT:
+            del self._incomplete[next(iter(self._incomplete))]
+        self._log(kind, topic, problem)
+
+    def _log(self, kind: str, topic: str, problem: str) -> None:
+        logged = self._logged[kind]
+        if len(logged) < TOPICS_LOGGED and hash(topic) not in logged:
+            logged.add(hash(topic))
+            last = "; further topics with this problem are shown only in the console" * (len(logged) == TOPICS_LOGGED)
+            self.notices.append(f"topic {topic[:SAMPLE_CHARACTERS]!r}: a payload {problem}{last}")
+
+    def take_notices(self) -> list[str]:
+        """Remove and return the lines for the log. There is one for each topic and kind of loss."""
+        notices, self.notices = self.notices, []
+        return notices
 
     def gauges(self) -> dict[str, int]:
         return {"payloads_unread": self.unread, "payload_values_skipped": self.skipped}
 
     def report(self) -> dict[str, Any]:
         """Return this connection point's counters and samples, for `Admin.payloads`."""
-        return {"unread": self.unread, "skipped_values": self.skipped, "samples": self.samples()}
+        incomplete = [
+            {"topic": topic, "client_id": client_id, "count": count, "problem": problem}
+            for (topic, _), (client_id, problem, count) in reversed(self._incomplete.items())
+        ]
+        counts = {"unread": self.unread, "skipped_values": self.skipped}
+        return {**counts, "samples": self.samples(), "incomplete": incomplete}
 
     def samples(self) -> list[dict[str, Any]]:
         """Describe the latest unread payload of each topic, newest first."""

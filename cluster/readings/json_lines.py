@@ -1,6 +1,7 @@
 """Reads publications from JSON Lines, plain or gzipped. Invalid lines are reported and skipped.
 
-Nested objects are flattened into dotted names. Lists are omitted, with a note in the report.
+A line gives the attributes that it would give as an MQTT payload with `split`: nested objects and lists get dotted
+names, and a line that is a list of objects or a SenML pack has several readings.
 """
 
 from __future__ import annotations
@@ -9,15 +10,18 @@ import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
+from cluster.payloads.decoded import TooLargeError
+from cluster.payloads.flattening import flattened
+from cluster.payloads.splitting import parts_of
 from cluster.readings.contents import LINE_BYTES_MAX, Contents, encoding_of, lines_of
 from cluster.readings.source import DAMAGED, Publication, ReadingsError, ReadingsReport
 from cluster.readings.values import ValueRefused, flatten
 
 
 class JsonLinesFile:
-    """A source that reads one JSON object per line. Raises ReadingsError for a JSON array or pretty-printed JSON."""
+    """A source that reads one JSON object per line. Raises ReadingsError for pretty-printed JSON."""
 
     def __init__(self, path: str | Path) -> None:
         self._contents = Contents(path)
@@ -25,8 +29,9 @@ class JsonLinesFile:
         self.fraction = 0.0
         first = self._contents.first_part()
         self._encoding = encoding_of(first)
-        begin = first[:4096].decode(self._encoding, "replace").lstrip()
-        if re.match(r"\[\s*(?:\{|$)|\{\s*[\r\n]", begin):
+        begin = first[:LINE_BYTES_MAX].decode(self._encoding, "replace").lstrip()
+        is_open_list = re.match(r"\[\s*(?:\{|$)", begin) and not begin.partition("\n")[0].rstrip().endswith("]")
+        if is_open_list or re.match(r"\{\s*[\r\n]", begin):
             query = ".[]" if begin.startswith("[") else "."
             raise ReadingsError(
                 f"{path}: JSON, but not one object a line: jq -c '{query}' {path} writes it in that way"
@@ -55,31 +60,75 @@ class JsonLinesFile:
                                 report.trouble(name, number, reason, unused_row=True)
                             continue
                         report.rows += 1
-                        report.values += 1
-                        lists: list[str] = []
+                        skipped: list[str] = []
                         try:
-                            publication = parse_json_line(line, lists)
+                            publications = readings_in_line(line, skipped)
                         except ValueRefused as error:
+                            report.values += 1
                             report.trouble(name, number, str(error), unused_row=True)
                             continue
-                        for attribute in lists:
-                            report.note("lists", name, number, f"lists are left out, as {attribute} here")
-                        report.valid += 1
-                        report.published += 1
-                        yield publication
+                        for text in skipped:
+                            report.note("skipped", name, number, text)
+                        for publication in publications:
+                            report.values += 1
+                            report.valid += 1
+                            report.published += 1
+                            yield publication
             except DAMAGED as error:
                 report.trouble(name, 0, f"damaged, what follows line {number} is lost: {error}")
         self.fraction = 1.0
 
 
+def readings_in_line(line: bytes | str, skipped: list[str]) -> list[Publication]:
+    """Parse one line of JSON into its readings. Raises ValueRefused with the reason if it is invalid.
+
+    Args:
+        skipped: Receives a description for each reading that has lost values.
+    """
+    document = _parsed(line)
+    if type(document) is not list:
+        return [_reading(document, skipped)]
+    try:
+        (parts,) = parts_of(document, ())
+    except TooLargeError as error:
+        raise ValueRefused(f"the line {error}; jq -c '.[]' writes each on a line of its own") from None
+    if parts.skipped:
+        skipped.append("a SenML pack has records that are not objects")
+    return [_reading(one, skipped) for one in parts.readings or [None]]
+
+
+def _reading(document: Any, skipped: list[str]) -> Publication:
+    lists: list[str] = []
+    reading = _flat(document, lists)
+    if lists:
+        collector = flattened(document)
+        skipped += (f"values are left out: {name} is {reason}" for name, reason in collector.skips[:1])
+        reading = collector.found
+    if not reading:
+        raise ValueRefused("no attributes")
+    return reading
+
+
 def parse_json_line(line: bytes | str, lists: list[str] | None = None) -> Publication:
-    """Parse one line of JSON into a publication. Raises ValueRefused with the reason if it is invalid.
+    """Parse one JSON object without lists into a publication. Raises ValueRefused with the reason if it is invalid.
 
     Args:
         lists: Receives the names of list attributes, which are omitted. If None, a list is an error.
     """
+    if not (flat := _flat(_parsed(line), lists)):
+        raise ValueRefused(f"no attributes but lists: {', '.join(lists[:3])}" if lists else "no attributes")
+    return flat
+
+
+def _flat(document: Any, lists: list[str] | None) -> Publication:
+    if not isinstance(document, dict):
+        raise ValueRefused("not a JSON object")
+    return flatten(document, lists)
+
+
+def _parsed(line: bytes | str) -> Any:
     try:
-        value = json.loads(line, parse_constant=_refuse_constant)
+        return json.loads(line, parse_constant=_refuse_constant)
     except ValueRefused:
         raise
     except UnicodeDecodeError as error:
@@ -88,12 +137,6 @@ def parse_json_line(line: bytes | str, lists: list[str] | None = None) -> Public
         raise ValueRefused(f"not JSON: {error.msg} at character {error.pos + 1}") from error
     except (ValueError, RecursionError) as error:  # too many digits for int(), or nesting too deep
         raise ValueRefused(f"not usable: {error}") from error
-    if not isinstance(value, dict):
-        raise ValueRefused("not a JSON object")
-    flat = flatten(value, lists)
-    if not flat:
-        raise ValueRefused(f"no attributes but lists: {', '.join(lists[:3])}" if lists else "no attributes")
-    return flat
 
 
 def _refuse_constant(name: str) -> NoReturn:

@@ -16,6 +16,7 @@ from cluster.readings.contents import LINE_BYTES_MAX, SAMPLE_BYTES, Blocks, Cont
 from cluster.readings.json_lines import JsonLinesFile, parse_json_line
 from cluster.readings.source import Publication, ReadingsError, ReadingsReport
 from cluster.readings.table_form import TableForm, TableOptions, detect_form
+from cluster.readings.times import serial_date_hint, spelled_as_in
 from cluster.readings.totals import label_of
 from cluster.readings.values import ValueRefused
 
@@ -94,6 +95,10 @@ class _Pass:
                 if column is not None:
                     column.trim_cache()
             for publication in self._quick(rows, lines) or self._careful(rows, lines):
+                if not report.published:
+                    name = spelled_as_in(publication, "time")
+                    if hint := serial_date_hint(publication.get(name)):
+                        report.note("serial", self._file, self._form.data_line + 1, f"{name} is {hint}")
                 report.rows += 1
                 report.values += 1
                 report.valid += 1

@@ -6,11 +6,30 @@ import math
 import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from itertools import chain
+from typing import Final
 
 from cluster.language.normal import Value
 from cluster.readings.source import Publication, ReadingsError
 from cluster.timestamps import DATE, EARLIEST, ORDERS, Order, form_of, seconds_at
+
+SERIAL_DATES: Final = (29_221, 73_051)
+"""The years 1980 to 2099 as spreadsheets count them: in days since 30 December 1899."""
+
+
+def serial_date_hint(value: Value) -> str:
+    """Return what to do about a timestamp that looks like a spreadsheet's serial date, or "" for any other value.
+
+    Such a number is not converted, because it has no time zone, and because it could also count seconds.
+    """
+    if not isinstance(value, int | float) or not SERIAL_DATES[0] <= value < SERIAL_DATES[1]:
+        return ""
+    date = (datetime(1899, 12, 30) + timedelta(days=value)).date()
+    return (
+        f"{value}, which is {date} in a spreadsheet but 1970-01-01 as a Unix time; "
+        "export the column as dates in ISO 8601, or as Unix times"
+    )
 
 
 @dataclass(slots=True)
@@ -60,8 +79,11 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
     """Scan all readings to detect the format and range of their timestamps. `order` is the day-month order, if known.
 
     Raises:
-        ReadingsError: No reading has a valid timestamp, or the day-month order is ambiguous.
+        ReadingsError: No reading has a valid timestamp, they are serial dates, or the day-month order is ambiguous.
     """
+    publications = iter(publications)
+    if (first := next(publications, None)) is not None:
+        attribute, publications = spelled_as_in(first, attribute), chain([first], publications)
     found = [Times(attribute, order)]
     day_first = month_first = False
     others: dict[str, Value] = {}
@@ -93,7 +115,15 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
     times.readings = readings
     if readings and not times.count:
         raise ReadingsError(_no_times(times, others))
+    if times.form == "seconds" and serial_date_hint(times.last) and (hint := serial_date_hint(times.first)):
+        raise ReadingsError(f"{attribute} is {hint}")
     return times
+
+
+def spelled_as_in(publication: Publication, attribute: str) -> str:
+    """Return the name under which a reading has an attribute, ignoring case. A header often says `Time`."""
+    others = (name for name in publication if name.lower() == attribute.lower())
+    return attribute if attribute in publication else next(others, attribute)
 
 
 def _no_times(times: Times, others: dict[str, Value]) -> str:

@@ -20,12 +20,15 @@ from cluster.output.schema import SCHEMA
 DATE = "date"
 COLUMNS = SCHEMA.append(pa.field(DATE, pa.date32(), nullable=False))
 """The log's columns plus the partition column `date`, as `spark.read.parquet` would return them."""
+PAYLOAD = "payload"
+_ALL = COLUMNS.append(pa.field(PAYLOAD, pa.binary()))
+"""A query gets the original payloads only if it names that column, because decoding them is slow."""
 
 
 def spark_schema(names: Sequence[str] | None = None) -> StructType:
-    whole = from_arrow_schema(COLUMNS)
     if names is None:
-        return whole
+        return from_arrow_schema(COLUMNS)
+    whole = from_arrow_schema(_ALL)
     for name in names:
         _known(name)
     return StructType([whole[name] for name in names])
@@ -33,7 +36,7 @@ def spark_schema(names: Sequence[str] | None = None) -> StructType:
 
 def arrow_schema(wanted: StructType) -> pa.Schema:
     """Convert a Spark schema to the exact Arrow schema. Raises SparkError for an unknown column or a wrong type."""
-    own = from_arrow_schema(COLUMNS)
+    own = from_arrow_schema(_ALL)
     fields = []
     for column in wanted.fields:
         known = _known(column.name)
@@ -45,9 +48,9 @@ def arrow_schema(wanted: StructType) -> pa.Schema:
 
 
 def _known(name: str) -> Any:
-    if name not in COLUMNS.names:
-        raise SparkError(f"no column {name}; there are {', '.join(COLUMNS.names)}")
-    return COLUMNS.field(name)
+    if name not in _ALL.names:
+        raise SparkError(f"no column {name}; there are {', '.join(_ALL.names)}")
+    return _ALL.field(name)
 
 
 def _nullable(kind: Any, wanted: DataType) -> Any:

@@ -22,10 +22,11 @@ from cluster.output import evaluate
 from cluster.output.disk import open_disk
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
+from cluster.output.payloads import original_payloads, without_payloads
 from cluster.output.reader import Log
 from cluster.output.schema import SCHEMA
 from cluster.output.subscribed import subscribed_rows
-from cluster.spark.columns import DATE
+from cluster.spark.columns import DATE, PAYLOAD
 from cluster.spark.options import Options
 
 BYTES_MIN, BYTES_MAX = 2 * 2**20, 16 * 2**20
@@ -86,7 +87,7 @@ def read_partition(partition: SegmentPartition, schema: pa.Schema, options: Opti
         OutputError: A segment is corrupt.
     """
     log = Log(open_disk(options.path))
-    plain = [name for name in schema.names if name != DATE]
+    plain = list(dict.fromkeys("strings" if name == PAYLOAD else name for name in schema.names if name != DATE))
     needed = list(plain)
     if options.filter is not None:
         needed += [name for name in ("publisher", *evaluate.COLUMNS) if name not in plain]
@@ -113,14 +114,16 @@ def _between(column: str, first: int | None, stop: int | None) -> list[pc.Expres
 
 
 def fit(batch: pa.RecordBatch, schema: pa.Schema, day: str) -> pa.RecordBatch:
-    """Reorder and cast a batch's columns to the schema, adding the `date` column if requested."""
+    """Reorder and cast a batch's columns to the schema, adding the columns `date` and `payload` if requested."""
     columns: list[Any] = []
     for field in schema:
         if field.name == DATE:
             constant = pa.scalar(date.fromisoformat(day), pa.date32())
             columns.append(pa.repeat(constant, batch.num_rows))
             continue
-        column = batch.column(field.name)
+        column = original_payloads(batch.column("strings")) if field.name == PAYLOAD else batch.column(field.name)
+        if field.name == "strings":
+            column = without_payloads(column)
         columns.append(column if column.type == field.type else column.cast(field.type))
     return pa.RecordBatch.from_arrays(columns, schema=schema)
 

@@ -105,7 +105,7 @@ class Assembly:
         self._config = config
         self._client_output = client_output
         self.disk = CoordinatorDisk()
-        self.matched_disk = MatchedDisk()
+        self.matched_disk = MatchedDisk(keeps_payloads=config.output.payloads)
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""

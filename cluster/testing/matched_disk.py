@@ -78,7 +78,8 @@ class SlotRows:
 class MatchedDisk:
     """The matched-output logs of all exit point slots."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_payloads: bool = False) -> None:
+        self._keeps_payloads = keeps_payloads
         self.slots: dict[int, SlotRows] = {}
 
     def slot(self, number: int) -> SlotRows:
@@ -107,7 +108,8 @@ class MatchedDisk:
         time_us = 0
         for _, slot, offset in sorted(following)[:count]:
             run, sequence, payload, _ = self.slots[slot].rows[offset]
-            offsets[slot], time_us, attributes = offset + 1, run.time_us, stored_attributes(payload)
+            offsets[slot], time_us = offset + 1, run.time_us
+            attributes = stored_attributes(payload, self._keeps_payloads)
             if asked.since_us <= time_us < asked.before_us and normal_matches(form, attributes):
                 payload = msgspec.msgpack.encode(attributes)
                 numbers = pack(UINT32, [0]), pack(UINT64, [sequence]), pack(UINT32, [len(payload)])

@@ -24,6 +24,7 @@ from cluster.connection_point.journal import (
     RemoveSubscription,
     RemoveValid,
     RemoveWithdrawal,
+    SaveBirth,
     SaveDeliveries,
     SavedSession,
     SaveFold,
@@ -59,6 +60,7 @@ class SessionDisk:
         self._valid: dict[tuple[str, int, int], SaveValid] = {}
         self._withdrawals: dict[SaveWithdrawal, None] = {}  # an ordered set, oldest first
         self._listening_us = 0
+        self._births: dict[bytes, SaveBirth] = {}
         self._waiting: deque[Store] = deque()
 
     def ask(self, batch: Store) -> None:
@@ -98,6 +100,8 @@ class SessionDisk:
                 self._took.pop((publisher, instance), None)
             case SaveListening(until_us):
                 self._listening_us = until_us
+            case SaveBirth(key):
+                self._births[key] = write
             case SaveValid(publisher, instance, sequence):
                 self._valid[publisher, instance, sequence] = write
             case RemoveValid(publisher, instance, sequence):
@@ -162,4 +166,7 @@ class SessionDisk:
             for session, rows in sorted(self._sessions.items())
         ]
         took = [Took(*key, sequence) for key, sequence in self._took.items()]
-        return Recovered(sessions, took, list(self._valid.values()), list(self._withdrawals), self._listening_us)
+        births = sorted(one for one in self._births.values() if one.record)
+        return Recovered(
+            sessions, took, list(self._valid.values()), list(self._withdrawals), self._listening_us, births
+        )

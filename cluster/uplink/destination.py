@@ -120,6 +120,10 @@ class PublishingDestination(ProtocolClient, Destination):
         self._withdrawing[request] = key
         self._write(frames.Unpublish(request, None, 0, key))
 
+    def report_progress(self, until_us: int) -> None:
+        self.wants_progress = False
+        self._write(frames.Progress(until_us))
+
     def confirm_interest(self) -> None:
         if self._round:
             self._write(frames.InterestHeard(0, self._round))
@@ -139,7 +143,7 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def disconnected(self) -> None:
         super().disconnected()
-        self.knows_interest = self.reports_interest = self._is_answered = False
+        self.knows_interest = self.reports_interest = self._is_answered = self.wants_progress = False
         self._round, self._renewing_us = 0, None
         self._sent = self._flight_bytes = 0
         self._sizes.clear()
@@ -163,7 +167,14 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def _hello(self, user: str, password: str) -> frames.Hello:
         return frames.Hello(
-            frames.VERSION, self.client_id, self.instance, 1, user=user, password=password, forwards=True
+            frames.VERSION,
+            self.client_id,
+            self.instance,
+            1,
+            user=user,
+            password=password,
+            forwards=True,
+            reports_progress=True,
         )
 
     def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
@@ -175,6 +186,8 @@ class PublishingDestination(ProtocolClient, Destination):
             self._publication_bytes = frame.frame_bytes - FRAME_OVERHEAD_BYTES
             self._compressor = Compressor() if self._compresses and frame.decompresses else None
             self._announce(frame, uptime_us)
+        elif isinstance(frame, frames.AskProgress):
+            self.wants_progress = True
         elif isinstance(frame, frames.InterestChanged):
             if self._asks_interest:
                 self.interest, self.reports_interest = _interest_of(frame), frame.known

@@ -148,6 +148,11 @@ class Destination(End):
         """The same for readings that were delivered, but not retained."""
         self.withdrawn: dict[str, str] = {}
         """The answered withdrawals by key, with the reason for a refusal or "". The uplink removes them."""
+        self.wants_progress = False
+        """Whether the broker waits for `report_progress`."""
+
+    def report_progress(self, until_us: int) -> None:
+        """Report that the broker has acknowledged every reading up to this Unix time."""
 
     @property
     @abstractmethod

@@ -17,6 +17,7 @@ import msgspec
 from cluster.config.ngsi import RECORD_ATTRIBUTES
 from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
+from cluster.reading_time import EDGE_TIME
 from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
@@ -38,8 +39,8 @@ _encode = msgspec.msgpack.Encoder().encode
 def gateway_stamp(reading: Reading) -> None:
     """Add when and from whom the gateway accepted a reading. The values of a gateway further down stay."""
     attributes = reading.attributes
-    if "edge.time" not in attributes:
-        attributes["edge.time"] = reading.time_us // 1000 / 1000
+    if EDGE_TIME not in attributes:
+        attributes[EDGE_TIME] = reading.time_us // 1000 / 1000
         if reading.time_error_s:
             attributes["edge.time_error"] = reading.time_error_s
     if reading.publisher:

@@ -25,6 +25,7 @@ from cluster.uplink.ends import EVERYTHING, Destination, End, Source
 from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
 from cluster.uplink.outbox import ROW_BYTES, Outbox
+from cluster.uplink.progress import ProgressReporter
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.uplink.retained import RetainedValues
 from cluster.uplink.settings import OutboxSettings
@@ -74,6 +75,9 @@ class Uplink:
         self.sessions_lost = 0
         """How often this process has found the source's session, or its own outbox, lost."""
         self.retained = RetainedValues(store, route, source, destination)
+        self._reporter = ProgressReporter(source, destination)
+        self._is_held = False
+        """Whether the privacy rules have held back the next reading in this turn."""
         self._attempts = Attempts(destination, settings.window, instance / 2**63)
         self._outbox = outbox = Outbox(store, boot_id, now)
         self._settings, self._route, self._privacy, self._instance = settings, route, privacy, instance
@@ -136,6 +140,8 @@ class Uplink:
         """Act on everything that the ends have received. Return whether another turn could do more at once."""
         self._now = now
         self._observe()
+        self._reporter.observe(now.wall_us if self._route.corrects_clock else self._now_us, now.uptime_us)
+        self._is_held = False
         prepared: list[Reading] = []
         has_more = False
         if now.uptime_us >= self._write_at_us:
@@ -150,6 +156,10 @@ class Uplink:
         if not (self._outbox.state.waiting or self._outbox.numbered or self.source.arrivals):
             self._progress_us = now.uptime_us
         self._send(prepared)
+        if self._privacy is not None:
+            # The report must not depend on the readings that the rules hold back, or it would reveal their times.
+            state, until_us = self._outbox.state, self._now_us - self._privacy.hold_us
+            self._reporter.report(state, until_us, now.uptime_us, is_drained=self._is_held or not state.waiting)
         self._update_subscription()
         if self.source.is_current:
             self.destination.confirm_interest()
@@ -248,7 +258,8 @@ class Uplink:
         for key, reason in destination.withdrawn.items():
             outbox.state.withdrawals.pop(key, None)
             outbox.count_loss(NOT_RETAINED, f"the retained reading {key!r} was not withdrawn: {reason}", bool(reason))
-        outbox.count_loss(DROPPED + "source", "the queue of the durable session overflowed", source.lost)
+        cause = "the queue of the durable session overflowed, or an MQTT message was too large"
+        outbox.count_loss(DROPPED + "source", cause, source.lost)
         if source.sessions_lost:
             outbox.state.last_loss = (outbox.running_us, "the durable session had ended; its readings are missing")
         if self.damage:
@@ -353,7 +364,8 @@ class Uplink:
 
     def _is_early(self, form: Leaves) -> bool:
         """Return whether a reading must wait by plan, which is no stall unless an earlier one is unanswered."""
-        is_early = form.not_before_us > self._now_us or self._interest.awaits(form.reading.attributes)
+        self._is_held = form.not_before_us > self._now_us
+        is_early = self._is_held or self._interest.awaits(form.reading.attributes)
         if is_early and self._sent <= self._outbox.state.acknowledged:
             self._progress_us = self._now.uptime_us
         return is_early

@@ -59,6 +59,9 @@ class Withheld(msgspec.Struct, frozen=True, gc=False):
 class PrivacyRules(Protocol):
     """What an uplink needs of the owner's privacy rules."""
 
+    hold_us: int
+    """The longest time for which the rules hold a reading back."""
+
     def apply(self, reading: Reading) -> Leaves | Withheld:
         """Return what may leave of a reading. The reading is the caller's copy, and may be changed in place."""
 
@@ -68,6 +71,8 @@ class PrivacyRules(Protocol):
 
 class NoPrivacyRules:
     """Lets every reading leave unchanged."""
+
+    hold_us = 0
 
     def apply(self, reading: Reading) -> Leaves:
         return Leaves(reading)

@@ -8,6 +8,8 @@
 The need is stored until the source has confirmed the request, so a crash in between loses nothing. The outbox also has
 a fingerprint of the last value that it has taken under each key. An unchanged value is therefore no new reading, until
 the destination's loss deletes the fingerprints.
+
+The readings of a split message cross one by one under the same key, so the last of them stays retained.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.mqtt.publishing import retained_key
 from cluster.uplink.ends import Arrival, Destination, Source
@@ -23,6 +26,7 @@ from cluster.uplink.forms import TOPIC, Route
 from cluster.uplink.reading import Reading
 from cluster.uplink.store import TAKEN_PREFIX, Numbered, Store, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
+from cluster.wire.split import READINGS, publications_of
 
 _RECORD = "destination"
 _LIVE = "live "
@@ -75,7 +79,12 @@ class RetainedValues:
         for arrival in self._source.arrivals:
             reading = incoming(arrival)
             if reading and (not (reading.key or hides_retained) or self._is_new(arrival, reading, running_us)):
-                yield reading
+                if READINGS not in reading.attributes:
+                    yield reading
+                    continue
+                # Only a link from an MQTT broker gets a split message, which is new or known as a whole.
+                parts = publications_of(arrival.publication, string_bytes=1 << 32)
+                yield from filter(None, (incoming(replace(arrival, publication=one)) for one in parts))
 
     def _is_new(self, arrival: Arrival, reading: Reading, running_us: int) -> bool:
         own_key = reading.key or retained_key(reading.attributes[TOPIC])
@@ -91,17 +100,22 @@ class RetainedValues:
                 return False
             self._store.set_retained(key, _LIVE, running_us + _WITHDRAWN_US)
             return True
-        # A restored broker may give a number out again, but hardly in the same microsecond.
-        fingerprint = f"{self._identity(reading)} {reading.time_us if reading.sequence else ''}"
+        fingerprint = self._fingerprint(reading)
         if reading.key:
             until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
-            is_known = former in (fingerprint, _LIVE + fingerprint)
+            known, _, last = (former or "").removeprefix(_LIVE).partition("#")
+            # A replay repeats every reading of a split message, and the fingerprint is that of the last.
+            is_known = known == self._fingerprint(replace(reading, sequence=max(reading.sequence, int(last or 0))))
             if is_known and (arrival.is_replay or reading.sequence):
                 return False
-            self._store.set_retained(key, fingerprint, until_us)
+            self._store.set_retained(key, f"{fingerprint}#{reading.sequence}", until_us)
         elif is_live:  # otherwise the next replay must replace the retained value
             self._store.set_retained(key, _LIVE + fingerprint, running_us + _LIVE_US)
         return True
+
+    def _fingerprint(self, reading: Reading) -> str:
+        # A restored broker may give a number out again, but hardly in the same microsecond.
+        return f"{self._identity(reading)} {reading.time_us if reading.sequence else ''}"
 
     def _identity(self, reading: Reading) -> str:
         """Identify a publication by its number, or an MQTT broker's message, which has none, by its payload."""

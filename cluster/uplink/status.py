@@ -5,7 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from cluster.quantities import duration_text, size_text
+from cluster.wire.results import SCOPE_ATTRIBUTE
 
+INTEREST_SHOWN = 100
+"""The characters of the interest filter that the status lines show."""
 TAKEN, SENT, UNWANTED, REFUSED, NOT_RETAINED = "taken", "sent", "unwanted", "refused", "not_retained"
 WITHHELD, DROPPED = "withheld:", "dropped:"
 """The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
@@ -58,7 +61,7 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 def status_lines(status: UplinkStatus) -> list[str]:
     """Describe an uplink in a few labelled lines."""
-    interest = {None: "nothing", "true": "everything"}.get(status.interest, status.interest)
+    interest = {None: "nothing", "true": "everything"}.get(status.interest) or _shortened(status.interest or "")
     if status.interest_note:
         interest = f"{interest} ({status.interest_note})"
     outbox = f"{status.waiting:,} readings, {size_text(status.waiting_bytes)} of {size_text(status.limit_bytes)}"
@@ -83,6 +86,12 @@ def status_lines(status: UplinkStatus) -> list[str]:
         rows.append(("last loss", f"{duration_text(status.last_loss_s)} ago: {status.last_loss}"))
     rows += [("problem", problem) for problem in status.problems]
     return [f"{label:<10} {text}" for label, text in rows]
+
+
+def _shortened(filter: str) -> str:
+    """Return a filter for one line, without the test that upstream adds to the filters of its conditions."""
+    plain = filter.replace(f"missing {SCOPE_ATTRIBUTE} and ", "").replace(f" and missing {SCOPE_ATTRIBUTE}", "")
+    return plain if len(plain) <= INTEREST_SHOWN else f"{plain[:INTEREST_SHOWN]}... (--json has the whole filter)"
 
 
 def _by_kind(counts: dict[str, int]) -> str:

@@ -45,6 +45,7 @@ from cluster.users.template import (
 )
 from cluster.wire.origin import PACKED_ORIGIN_CLUSTER
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
+from cluster.wire.split import READINGS, readings_in
 
 QUOTED_CHARACTERS: Final = 500
 """How much of a role's filter a refusal quotes. The filter of an imported ACL can have hundreds of kilobytes."""
@@ -150,12 +151,15 @@ class Permission:
         return form
 
     def admits(self, payload: bytes) -> bool:
+        """Return whether the user may receive a publication, or all readings of a split message."""
         if self.unrestricted_receive:
             return True
         try:
             values = decode_values(payload)
         except MALFORMED:
             return False
+        if READINGS in values:
+            return all(normal_matches(self._receive, reading) for reading in readings_in(values))
         if SCOPE_ATTRIBUTE not in values:
             return normal_matches(self._receive, values)
         if values[SCOPE_ATTRIBUTE] == self._scope:

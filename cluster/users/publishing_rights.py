@@ -12,12 +12,14 @@ They apply to every part of a publication that subscribers see:
     the topic         must agree with the role's attributes if a payload rule extracts them from topic levels.
     the replacing key must be one of the user's topics, or is made private to the user, if the role restricts topics.
 
-A publication that violates the role and cannot be rewritten is refused.
+A publication that violates the role and cannot be rewritten is refused. That is also so for a split message with one
+such reading.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
 from itertools import product
 from math import prod
 from typing import Any, Final
@@ -30,7 +32,7 @@ from cluster.language.normal import GeoAtom, NormalForm
 from cluster.mqtt.publishing import DIGEST_PREFIX, retained_key
 from cluster.mqtt.rule_results import property_text
 from cluster.mqtt.topics import is_topic
-from cluster.payloads.decoded import UndecodableError
+from cluster.payloads.decoded import TooManyReadingsError, UndecodableError
 from cluster.payloads.flattening import encoded_bytes
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import TopicMeaning
@@ -40,6 +42,7 @@ from cluster.users.payload_binding import Stated, add_stated, stated_values, wit
 from cluster.wire.content import Content, content_attributes, take_content
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
+from cluster.wire.split import is_reading_payload, is_split, readings_in, split_message
 
 EVERYWHERE: Final[NormalForm] = ((),)
 MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -96,16 +99,26 @@ class PublishingRights:
             own, values = _decode_raw(publication), decode_values(publication)
         except MALFORMED as error:
             raise NotPermittedError(f"malformed: {error}") from error
+        if is_mqtt and is_split(publication):
+            return self._bound_split(values, payloads)
         self._check_reserved(own)
         is_derived = is_mqtt or self._carries
         content = take_content(values) if is_derived or is_topic(values.get(_TOPIC)) else None
-        if content is not None and not is_derived:  # the attributes could contradict the payload
-            values = self._read_again(str(values[_TOPIC]), content, payloads)
+        # An uplink or the HTTP API sends a split message's readings singly, and their rule cannot read them again.
+        is_reading = (
+            content is not None
+            and not is_mqtt
+            and payloads.meaning(str(values.get(_TOPIC, ""))).split
+            and is_reading_payload(content.payload, values)
+        )
+        if content is not None and not is_derived and not is_reading:  # the attributes could contradict the payload
+            [values] = self._read_again(str(values[_TOPIC]), content, payloads, 1)
         names = own if content is None else values
         if not is_mqtt and HIDDEN in "".join(names) and any(name.startswith(HIDDEN) for name in names):
             raise NotPermittedError("permission: names that begin with a null character are reserved for the broker")
         if content is not None:
-            return _encode(self._bound(content, values, payloads))
+            content, [values] = self._bound(content, [values], payloads, reads_again=not is_reading)
+            return _encode(content_attributes(content, payloads.string_bytes) | values)
         values |= self._set
         self._check(values)
         self._check_topic(values, payloads)
@@ -121,11 +134,26 @@ class PublishingRights:
         if self._form != EVERYWHERE and not normal_matches(self._form, values):
             raise NotPermittedError(f"permission: this user publishes only {self._text}")
 
-    def _bound(self, content: Content, values: dict[str, Any], payloads: PayloadReader) -> dict[str, Any]:
-        """Enforce the publisher's role on an MQTT message, and return the resulting attributes.
+    def _bound_split(self, attributes: dict[str, Any], payloads: PayloadReader) -> bytes:
+        readings, content = list(map(dict, readings_in(attributes))), take_content(attributes)
+        assert content is not None, "a split message without a content"
+        for values in readings:
+            self._check_reserved(values)
+        content, readings = self._bound(content, readings, payloads)
+        topic = str(readings[0][_TOPIC])
+        message = split_message(content, topic, readings, payloads.string_bytes, payloads.space_bytes(topic, b""))
+        if message is None:
+            raise NotPermittedError("permission: the readings are too large with the values that the role sets")
+        return message
 
-        `values` holds the message's original attributes.
+    def _bound(
+        self, content: Content, readings: list[dict[str, Any]], payloads: PayloadReader, *, reads_again: bool = True
+    ) -> tuple[Content, list[dict[str, Any]]]:
+        """Enforce the publisher's role on an MQTT message, and return its resulting content and readings.
+
+        `readings` holds the original attributes of each reading. There is one, unless the message is split.
         """
+        values = readings[-1]
         topic = str(values.get(_TOPIC, ""))
         meaning = payloads.meaning(topic)
         topics = (
@@ -135,33 +163,42 @@ class PublishingRights:
         if self._written:
             is_contradicted = bool(self._contradicted(stated, _same))
             content = self._with_set(content, topics, is_contradicted)
-            if is_contradicted or not meaning.is_plain:
+            if reads_again and (is_contradicted or not meaning.is_plain):
                 added = {name: one for name, one in values.items() if self._carries and name.startswith(_FORWARDED)}
-                values = self._read_again(topic, content, payloads) | added
-                stated = self._stated(content.payload, topics, values, payloads)
+                readings = [one | added for one in self._read_again(topic, content, payloads, len(readings))]
+                stated = self._stated(content.payload, topics, readings[-1], payloads)
             if false := self._contradicted(stated, _same_as_text):
                 raise NotPermittedError(f"permission: the message has another {false[0]}, which cannot be replaced")
-        values |= self._set
-        carried = content_attributes(content, payloads.string_bytes)
-        excess = len(carried) + len(values) - payloads.attributes_max
-        if excess > 0:
-            needed = {*self._set, *self._tested, *meaning.attributes, _TOPIC}
-            for name in [name for name in values if name not in needed][-excess:]:
-                del values[name]
-                payloads.losses.skipped += 1
-        self._check(values)
-        self._check_readings(values, stated, content)
-        self._check_topic(values, payloads)
-        return carried | values
+        capacity = payloads.attributes_max - len(content_attributes(content, payloads.string_bytes))
+        for values in readings:
+            values |= self._set
+            if (excess := len(values) - capacity) > 0:
+                needed = {*self._set, *self._tested, *meaning.attributes, _TOPIC}
+                for name in [name for name in values if name not in needed][-excess:]:
+                    del values[name]
+                    payloads.losses.skipped += 1
+            self._check(values)
+            self._check_topic(values, payloads)
+        self._check_readings(values, _unread(stated, readings) if len(readings) > 1 else stated, content)
+        return content, readings
 
-    def _read_again(self, topic: str, content: Content, payloads: PayloadReader) -> dict[str, Any]:
-        """Extract a message's attributes again after its payload was rewritten.
+    def _read_again(self, topic: str, content: Content, payloads: PayloadReader, count: int) -> list[dict[str, Any]]:
+        """Extract the attributes of a message's `count` readings again after its payload was rewritten.
 
         The earlier attributes may be derived from values that the role's `set` has since replaced.
         """
-        values = payloads.attributes_again(topic, content.payload, content.content_type, self._user, self._set)
-        self._check_reserved(values.keys() - self._set.keys())  # the client's attributes need not have shown them
-        return values if encoded_bytes(values) <= payloads.space_bytes(topic, content.payload) else {_TOPIC: topic}
+        message = topic, content.payload, content.content_type, self._user, self._set
+        readings: list[dict[str, Any]] = []
+        with suppress(TooManyReadingsError):
+            readings = payloads.readings_again(*message)
+        if len(readings) != count:
+            if count > 1:  # the readings have their sequence numbers already
+                raise NotPermittedError("permission: the values that the role sets change the number of readings")
+            readings = [payloads.attributes_again(*message)]  # an SDK publication is never split
+        for values in readings:
+            self._check_reserved(values.keys() - self._set.keys())  # the client's attributes need not have shown them
+        fits = count > 1 or encoded_bytes(readings[0]) <= payloads.space_bytes(topic, content.payload)
+        return readings if fits else [{_TOPIC: topic}]
 
     def _stated(
         self, payload: bytes, topics: Mapping[str, TopicMeaning], values: Mapping[str, Any], payloads: PayloadReader
@@ -286,12 +323,23 @@ class PublishingRights:
 
     def may_replace(self, publication: bytes) -> bool:
         """Return whether the user could have published this retained publication, and may therefore replace it."""
+        if is_split(publication):
+            return all(self.may_replace(_encode(one)) for one in readings_in(decode_values(publication)))
         try:
             written = _decode_raw(publication)
             own = all(bytes(written.get(name, b"")) == bytes(value) for name, value in self._packed.items())
             return own and normal_matches(self._form, decode_values(publication))
         except MALFORMED:
             return False
+
+
+def _unread(stated: Stated, readings: list[dict[str, Any]]) -> Stated:
+    """Return the stated values that no reading has. The others are checked as they occur, not in every combination."""
+    unread = {}
+    for name, values in stated.items():
+        read = {(type(one[name]), one[name]) for one in readings if name in one}
+        unread[name] = [one for one in values if type(one) not in _SCALARS or (type(one), one) not in read]
+    return unread
 
 
 def _same(one: Any, other: Any) -> bool:

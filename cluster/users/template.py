@@ -6,7 +6,8 @@ a `like` pattern the substituted text is escaped. `{{}` stands for a literal ope
 
 A client chooses its own id. If the id is not a single topic level, each test that contains `{client}` counts against
 the client, also under `not`, so an id such as `a/b` cannot reach into the topics of the client `a`. Likewise, a test
-counts against a user who lacks an attribute that the test refers to.
+counts against a user who lacks an attribute that the test refers to, or whose values would put a wildcard into a
+`matches` pattern.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.normalise import normal_form
-from cluster.language.patterns import escape_like
+from cluster.language.patterns import MATCHES, escape_like
 from cluster.language.text import tree_of_text
 from cluster.language.tree import (
     And,
@@ -126,14 +127,22 @@ def filled(
     strings = _strings_of(tree)
     lacks_client = not is_topic_level(client) and any(CLIENT in one for one in strings)
     if lacks_client or not attributes_in(strings) <= attributes.keys():
-        either = KindTest(tree.attribute, "exists"), KindTest(tree.attribute, "missing")
-        return Or(either) if is_negated else And(either)  # the constants true and false
+        return _against(tree.attribute, is_negated)
     if isinstance(tree, Comparison):
         return Comparison(tree.attribute, tree.operator, filled_value(tree.value, user, client, attributes))
     if isinstance(tree, Membership):
         return Membership(tree.attribute, tuple(filled_value(one, user, client, attributes) for one in tree.values))
     escape = escape_like if tree.operator == "like" else str
-    return StringMatch(tree.attribute, tree.operator, _filled_text(tree.text, user, client, attributes, escape))
+    text = _filled_text(tree.text, user, client, attributes, escape)
+    if tree.operator == MATCHES and (not text or any(text.count(sign) > tree.text.count(sign) for sign in "+#")):
+        return _against(tree.attribute, is_negated)
+    return StringMatch(tree.attribute, tree.operator, text)
+
+
+def _against(attribute: str, is_negated: bool) -> Tree:
+    """Return the constant that makes a test count against the user: false, or true under `not`."""
+    either = KindTest(attribute, "exists"), KindTest(attribute, "missing")
+    return Or(either) if is_negated else And(either)
 
 
 def filled_value(value: T, user: str, client: str, attributes: Attributes) -> T | AttributeValue:

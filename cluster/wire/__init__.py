@@ -2,6 +2,7 @@
 
 frames       the protocol between clients and connection points
 content      the opaque payload and MQTT properties that a publication carries beside its attributes
+split        an MQTT message together with the readings into which it is split
 compression  the compressed Publish frames of a connection
 origin       where a publication that a link has forwarded was first published
 results      how the result of a defined condition is encoded as attributes

@@ -113,6 +113,14 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
         return None
 
 
+def payload_fields(payload: bytes | None) -> dict[str, str]:
+    """Return a payload for a JSON document: as `payload` if it is UTF-8, else as `payload_base64`. None gives {}."""
+    try:
+        return {} if payload is None else {"payload": payload.decode()}
+    except UnicodeDecodeError as error:
+        return {"payload_base64": b64encode(error.object).decode()}
+
+
 def has_content(publication: bytes) -> bool:
     """Return whether an encoded publication has content attributes, in constant time."""
     return publication.find(_PACKED, 0, len(_PACKED) + 6) > 0

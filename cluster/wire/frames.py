@@ -161,6 +161,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1, gc=False):
     """Whether the client can decode the NotifyPast frame, which subscriptions with `since` or `warm` require."""
     forwards: bool = False
     """Whether the client is an uplink or link. With `carry` in its role, a frame may hold any MQTT message."""
+    reports_progress: bool = False
+    """Whether the client forwards the readings of another broker, and answers AskProgress."""
 
     def __repr__(self) -> str:
         """Omit the password, because frames can appear in logs."""
@@ -269,6 +271,13 @@ class Consumed(Frame, frozen=True, array_like=True, tag=5, gc=False):
 
 class Pong(Frame, frozen=True, array_like=True, tag=6, gc=False):
     """The client's answer to the broker's Ping frame."""
+
+
+class Progress(Frame, frozen=True, array_like=True, tag=34, gc=False):
+    """The answer to AskProgress. A client with a backlog sends it when the backlog has been acknowledged."""
+
+    until_us: int
+    """All readings that the other broker accepted before this Unix time, by its clock, have been acknowledged."""
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
@@ -732,6 +741,10 @@ class Ping(Frame, frozen=True, array_like=True, tag=71, gc=False):
     """The broker's liveness check, which the client must answer with a Pong frame."""
 
 
+class AskProgress(Frame, frozen=True, array_like=True, tag=96, gc=False):
+    """Asks a client with `Hello.reports_progress` for one Progress frame, because a rule's timer waits for it."""
+
+
 class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
     """The broker closes the connection after this frame.
 
@@ -979,6 +992,7 @@ ClientFrame = (
     | Unsubscribe
     | Consumed
     | Pong
+    | Progress
     | Goodbye
     | Moved
     | MoveOver
@@ -1012,6 +1026,7 @@ ServerFrame = (
     | Dropped
     | Skipped
     | Ping
+    | AskProgress
     | Bye
     | Move
     | Held

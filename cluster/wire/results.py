@@ -38,6 +38,8 @@ STATE_NOTICES: Final = ("restarted", "ended")
 
 They contain no data from readings.
 """
+NOTE_ATTRIBUTE: Final = "condition_note"
+"""The name of the attribute that says why an alarm has ended, if the cause is a change of its condition."""
 EXPIRED: Final = {"code": "expired", "reason": "the lifetime is over", "limit": None}
 """The payload of the "ended" result of a subscription or condition whose `lifetime` is over."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX

@@ -35,6 +35,7 @@ from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.folding import fold
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead
+from cluster.payloads.sparkplug import SavedBirth
 from cluster.uplink.dating import Times
 from cluster.uplink.store import Entry, Numbered, State
 from cluster.users.document import UsersDocument
@@ -120,6 +121,7 @@ def formats():
         outbox = describe_tables(Path(folder, "outbox.db"))
     outbox += describe_types(state=State, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     sessions += describe_types(state=SavedState, notification=StoredNotification, filter=NormalForm, rule=FoldStatus)
+    sessions += describe_types(birth=SavedBirth)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
     others = [
         Format("sessions", session_store.FORMAT, sessions),

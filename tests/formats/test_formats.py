@@ -134,11 +134,10 @@ def test_a_released_version_refuses_current_files(tmp_path, release):
         pytest.skip(f"commit {release} is not in this checkout: clone the whole history")
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive.stdout, check=True)
     paths = schemas.create_databases(tmp_path / "data")[:2]
-    refused = paths[:1] if release == "bed5258" else paths  # the sessions' format has not changed since that release
-    before = [path.read_bytes() for path in refused]
+    before = [path.read_bytes() for path in paths]
     done = subprocess.run(
         [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths], cwd=tmp_path, capture_output=True, text=True, check=True
     )
-    for path, line in zip(refused, done.stdout.splitlines(), strict=True):
+    for path, line in zip(paths, done.stdout.splitlines(), strict=True):
         assert line.startswith(f"{path}: format {user_version(path)}")
-    assert [path.read_bytes() for path in refused] == before
+    assert [path.read_bytes() for path in paths] == before

@@ -91,10 +91,10 @@ async def test_each_refused_reading_is_named_and_the_others_are_published(tmp_pa
     set_users(tmp_path, ROLES)
     async with api_of(tmp_path) as api, api.connect("boss") as boss:
         stream = await boss.subscribe()
-        batch = [{"kind": "cold", "n": 0, "truck": "other"}, {"kind": "cold", "n": [1]}, {"n": 2}, {"kind": "cold"}]
+        batch = [{"kind": "cold", "n": 0, "truck": "other"}, {"kind": "cold", "n": 2**64}, {"n": 2}, {"kind": "cold"}]
         problem = await api.post("publish", batch, 422, user="truck")
         assert (problem["published"], [one["index"] for one in problem["refused"]]) == (2, [1, 2])
-        assert "is a list" in problem["refused"][0]["reason"]
+        assert "integers go from" in problem["refused"][0]["reason"]
         assert "publishes only" in (await api.post("publish", {"n": 4}, 403, user="truck"))["error"]
         assert await received(stream, 2) == [
             {"kind": "cold", "n": 0, "truck": "truck"},
@@ -201,3 +201,37 @@ async def test_the_least_used_client_gives_way(tmp_path, monkeypatch):
         first, second, _, fourth = [(await anext(stream)).publisher for _ in range(4)]
         assert first == second != fourth
         assert fourth.startswith("boss/http-")
+
+
+@conversation
+async def test_lists_give_the_same_attributes_on_every_route(tmp_path):
+    async with api_of(tmp_path) as api, api.connect() as client:
+        stream = await client.subscribe()
+        for reading in ({"power": [20, 0], "m": {"x": [{"name": "t", "value": "1"}], "y": []}}, {"s": [7] * 300}):
+            answers = [await api.post(path, reading) for path in ("publish", "topics/t")]
+            async with aiomqtt.Client("127.0.0.1", api.broker.mqtt_port) as device:
+                await device.publish("t", json.dumps(reading), qos=1)
+            posted, on_topic, over_mqtt = await received(stream, 3)
+            assert posted | {"topic": "t"} == on_topic == over_mqtt
+            assert ["'s' is beyond" in one.get("warning", "") for one in answers] == ["s" in reading] * 2
+
+
+@conversation
+async def test_a_payload_rule_splits_messages_and_uplinks(tmp_path):
+    set_users(tmp_path, ROLES | {"network": {"publish": "temp < 50"}})
+    rules = [
+        {"topic": "log/{site}", "root": "rows", "split": True},
+        {"preset": "chirpstack", "root": "object.log", "split": True},
+    ]
+    async with api_of(tmp_path, mqtt={"payloads": rules}) as api, api.connect("boss") as boss:
+        stream = await boss.subscribe()
+        rows = [{"temp": 1, "time": 1_772_359_000}, {"temp": 2, "time": 1_772_359_060}]
+        for user in ("boss", "network"):
+            assert await api.post("topics/log/a?retain=true", {"rows": rows}, user=user) == {"published": 2}
+            assert await received(stream, 2) == [one | {"site": "a", "topic": "log/a"} for one in rows]
+        assert [one["attributes"]["temp"] for one in (await api.get("latest", user="boss"))["readings"]] == [2]
+        assert await api.post("chirpstack", CHIRPSTACK | {"object": {"log": rows}}, user="network") == {"published": 2}
+        for row, found in zip(rows, await received(stream, 2), strict=True):
+            assert found.items() >= (row | {"station": "cellar"}).items()
+        assert "1,000 readings" in (await api.post("topics/log/a", {"rows": rows * 501}, 413, user="boss"))["error"]
+        assert "`split: true`" in (await api.post("topics/other", rows, user="boss"))["warning"]

@@ -94,6 +94,13 @@ def test_the_benchmark_of_retained_topics() -> None:
 
 
 @pytest.mark.slow
+def test_the_benchmark_of_split_messages() -> None:
+    small = ["--edge", "--split", "10", "--clients", "5", "--rates", "205", "--seconds", "1", "--json", "--beside"]
+    split = json.loads(printed([sys.executable, "-m", "bench.devices", *small]))["split"]
+    assert (split["publications"], split["missing"], split["wrong"]) == (205, 0, 0)
+
+
+@pytest.mark.slow
 def test_the_benchmark_of_devices() -> None:
     small = ["--clients", "20", "--filters", "3", "--seconds", "1", "--json"]
     figures = json.loads(printed([sys.executable, "-m", "bench.devices", *small]))

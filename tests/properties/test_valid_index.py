@@ -34,7 +34,8 @@ def draw_predicate(rng, topics):
         case 0 | 1:
             levels = [rng.choice((level, level, "+")) for level in topic.split("/")]
             cut = rng.randint(0, 2 * len(levels))
-            return text_of(filter_of_topics("/".join(levels if cut > len(levels) else [*levels[:cut], "#"]) or "#"))
+            pattern = "/".join(levels if cut > len(levels) else [*levels[:cut], "#"]) or "#"
+            return f"topic matches {literal_text(pattern)}" if cut % 2 else text_of(filter_of_topics(pattern))
         case 2:
             start, end = sorted(rng.randint(0, len(topic)) for _ in range(2))
             parts = {"starts_with": topic[:end], "ends_with": topic[start:], "contains": topic[start:end]}

@@ -12,11 +12,13 @@ KNOWN = {
     "payload-not-bound": (4, "safety"),
     "filter-sees-attributes-only": (2, "safety"),
     "sdk-brings-payload": (2, "safety"),
-    "any-key": (3, "liveness"),
+    "any-key": (33, "liveness"),
     "deadline-runs-while-paused": (0, "liveness"),
     "stale-acknowledgement": (18, "liveness"),
     "arrival-counts-as-seen": (14, "liveness"),
     "one-role-per-subject": (3, "safety"),
+    "original-for-last-reading": (3, "safety"),
+    "original-for-each-reading": (3, "safety"),
 }
 """For each mutant, the seed that is tried first and the invariant that it breaks."""
 

@@ -91,7 +91,7 @@ class Published(msgspec.Struct, omit_defaults=True):
     """All readings were acknowledged."""
 
     published: int
-    warning: Annotated[str, Meta(description="Present if a payload had no values that filters can test.")] = ""
+    warning: Annotated[str, Meta(description="Present if filters cannot test some or all of the values.")] = ""
 
 
 class Ticket(msgspec.Struct):

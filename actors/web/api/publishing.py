@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import codecs
+import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
@@ -29,20 +30,25 @@ from actors.web.api.forms import (
 )
 from actors.web.api.logins import Caller
 from cluster.client import Client
-from cluster.client.core.attributes import AttributePacker
+from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.config import Config, MqttPayload
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.duration import seconds_of
 from cluster.errors import NotPermittedError, RejectedError
 from cluster.mqtt.publishing import retained_key
 from cluster.mqtt.topics import is_reserved, is_topic
+from cluster.payloads.decoded import TooManyReadingsError
+from cluster.payloads.flattening import flattened
 from cluster.payloads.mapping import child
 from cluster.wire.content import Content, content_attributes
 from cluster.wire.frames import OVERLOADED
+from cluster.wire.split import reading_content, reading_payload
 
 ACKNOWLEDGE_S = 30.0
 _UNTYPED: Final = ("application/octet-stream", "application/x-www-form-urlencoded")
 """The media types that HTTP clients send when the user has chosen none."""
+
+log = logging.getLogger("kittiwake")
 
 
 class Publishing:
@@ -55,13 +61,17 @@ class Publishing:
 
     async def readings(self, _: web.Request, caller: Caller, given: PublishParameters, body: bytes) -> Published:
         valid_for = _validity(given)
-        readings = _readings_in(body)
-        keys: list[str | RejectedError] = [self._key(given.key, one) for one in readings] if given.key else []
+        readings, warning = _readings_in(body), ""
 
         async def publish(client: Client) -> dict[int, str]:
+            nonlocal warning
+            if body.find(b"[", 1) > 0:
+                warning = _flatten_lists(readings, client.limits)
+            keys: list[str | RejectedError] = [self._key(given.key, one) for one in readings] if given.key else []
             return await client._publish_each(readings, given.ack, valid_for, keys)
 
-        return await self._acknowledged(caller, publish, len(readings))
+        await self._acknowledged(caller, publish, readings)
+        return Published(len(readings), warning)
 
     async def message(self, request: web.Request, caller: Caller, given: TopicParameters, body: bytes) -> Published:
         declared = None if request.content_type in _UNTYPED else request.content_type
@@ -101,25 +111,42 @@ class Publishing:
         if not is_topic(topic) or is_reserved(topic):
             raise HttpError(400, "topic", f"{topic[:100]!r} is reserved, or has a wildcard or a control character")
         reader, warning = self._reader(preset), ""
+        readings: list[dict[str, Any]] = []
 
         async def publish(client: Client) -> dict[int, str]:
             nonlocal warning
             keys = [retained_key(topic)] if content.retain else []
             if keys and not content.payload:
                 await client.unpublish(key=keys.pop())
-            carried = {} if preset else content_attributes(content, client.limits.string_bytes)
-            reader.user, reader.client_id, unread = caller.permission.user, client.client_id, reader.losses.unread
-            attributes = reader.attributes(topic, content.payload, len(carried), content.content_type)
-            if reader.losses.unread > unread:
+            string_bytes, losses = client.limits.string_bytes, reader.losses
+            carried = {} if preset else content_attributes(content, string_bytes)
+            reader.user, reader.client_id = caller.permission.user, client.client_id
+            unread, losses.latest = losses.unread, ""
+            try:
+                # Also without a payload to carry, so that a list is cut where it would be over MQTT.
+                readings.extend(reader.readings(topic, content.payload, len(carried) or 1, content.content_type))
+            except TooManyReadingsError as error:
+                raise HttpError(413, "too_large", error.reason) from None
+            finally:
+                for notice in losses.take_notices():
+                    log.warning("HTTP: %s", notice)
+            if losses.unread > unread:
                 warning = "the payload has no values that filters can test; check its format or its decoder"
-            return await client._publish_each([carried | attributes], given.ack, math.inf if keys else 0, keys)
+            elif losses.latest:
+                warning = f"the payload {losses.latest}"
+            publications = []
+            for one in readings:
+                if carried and len(readings) > 1:  # the whole body would reveal the other readings
+                    carried = content_attributes(reading_content(content, reading_payload(one)), string_bytes)
+                publications.append(carried | one)
+            return await client._publish_each(publications, given.ack, math.inf if keys else 0, keys * len(readings))
 
-        await self._acknowledged(caller, publish, 1)
-        return Published(1, warning)
+        await self._acknowledged(caller, publish, readings)
+        return Published(len(readings), warning)
 
     async def _acknowledged(
-        self, caller: Caller, publish: Callable[[Client], Awaitable[dict[int, str]]], count: int
-    ) -> Published:
+        self, caller: Caller, publish: Callable[[Client], Awaitable[dict[int, str]]], readings: Sequence[Any]
+    ) -> None:
         """Run `publish`, which returns the reasons for refused readings by index. Raise HttpError if there is one."""
         try:
             async with self._clients.client_of(caller) as client, asyncio.timeout(ACKNOWLEDGE_S):
@@ -128,7 +155,8 @@ class Publishing:
             reason = f"the cluster did not acknowledge within {ACKNOWLEDGE_S:g} s; the readings may still be delivered"
             raise HttpError(504, "timeout", reason) from None
         if not refused:
-            return Published(count)
+            return
+        count = len(readings)
         refusals = [Refusal(*one) for one in sorted(refused.items())]
         status, code = _status_of([one.reason for one in refusals])
         reason = refusals[0].reason
@@ -178,6 +206,28 @@ def _readings_in(body: bytes) -> list[Any]:
     if len(readings) > READINGS_MAX:
         raise HttpError(413, "too_large", f"a request may have {READINGS_MAX:,} readings at most")
     return readings
+
+
+def _flatten_lists(readings: list[Any], limits: Limits) -> str:
+    """Replace each reading that has a list by the attributes of the same MQTT payload. Return a warning, or ""."""
+    warning = ""
+    for index, reading in enumerate(readings):
+        if type(reading) is dict and _has_list(reading):
+            collector = flattened(reading, limits.attributes, limits.string_bytes)
+            readings[index] = collector.found
+            if collector.skips and not warning:
+                warning = "reading {} has values that were skipped: {!a} is {}".format(index, *collector.skips[0])
+    return warning
+
+
+def _has_list(reading: dict[str, Any]) -> bool:
+    values = list(reading.values())
+    for value in values:
+        if type(value) is list:
+            return True
+        if type(value) is dict:
+            values.extend(value.values())
+    return False
 
 
 def _json_in(data: bytes, where: str) -> Any:

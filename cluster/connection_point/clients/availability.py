@@ -21,12 +21,12 @@ class Availability:
         self._out = out
         self._login = login
         self._is_shared = is_shared
-        self._may_serve = self._is_cut_off = False
+        self.may_serve = self._is_cut_off = False
         self._sent: ServeClients | SuspendClients | None = None
 
     def serve(self) -> None:
         """Handle the coordinator's permission to serve clients."""
-        self._may_serve, self._sent = True, None
+        self.may_serve, self._sent = True, None
         self.update()
 
     def set_cut_off(self, is_cut_off: bool) -> None:
@@ -36,7 +36,7 @@ class Availability:
 
     def update(self) -> None:
         """Open or close the ports if the state has changed."""
-        wanted: ServeClients | SuspendClients | None = ServeClients() if self._may_serve else None
+        wanted: ServeClients | SuspendClients | None = ServeClients() if self.may_serve else None
         if self._is_shared and self._is_cut_off:
             wanted = SuspendClients("cut off")
         elif self._is_shared and self._login.is_closed:

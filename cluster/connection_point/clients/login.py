@@ -195,6 +195,7 @@ class Login:
         session.rules.takes_notices = hello.skips
         session.guest = connection.guest
         connection.session = session
+        connection.reports_progress = hello.reports_progress
         forwards = hello.forwards and connection.permission.carries
         connection.frame_bytes = self._connections.forwarded_frame_bytes if forwards else self._connections.frame_bytes
         self._receive_permissions.hold(session, connection.permission)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.endpoint import SocketEndpoint
 from cluster.connection_point.clients.forwarded_clients import HOME_LOST, WINDOW_BYTES, ForwardedClients, HomeChannel
@@ -21,6 +23,7 @@ TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
 
 They are compared with the low 16 bits of what would be the frame size.
 """
+MQTT_CONNECT = re.compile(rb"\x10.{1,4}\x00(\x04MQTT|\x06MQIsdp)", re.DOTALL)
 PING = encode_frame(Ping())
 PONG_BYTES = 16
 """The size of the longest msgpack encoding of a Pong frame."""
@@ -54,6 +57,8 @@ class SdkEndpoint(SocketEndpoint):
                 reason = "the client speaks TLS, which this port does not: its address begins with kittiwake://"
             elif connection.session is None and begins_header(data):
                 reason = UNLISTED
+            elif connection.session is None and MQTT_CONNECT.match(data):
+                reason = "wrong port: the client speaks MQTT, and this port is for the SDK; see the setting mqtt.port"
             self._connections.refuse(connection, Bye("too_large", reason))
             return
         if not reader.pending:

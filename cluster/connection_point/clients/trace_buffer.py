@@ -9,6 +9,7 @@ import msgspec
 from cluster.connection_point.state.clock import Clock
 from cluster.users.names import client_name
 from cluster.wire.content import take_content
+from cluster.wire.split import READINGS
 
 ENTRIES_MAX = 500
 """Maximum number of entries between two polls. Further entries are only counted."""
@@ -51,5 +52,6 @@ def _shown(publication: bytes) -> str:
     except (ValueError, msgspec.DecodeError):
         return f"{len(publication)} malformed bytes"
     content = take_content(attributes)
+    attributes.pop(READINGS, None)
     raw = "" if content is None else f" QoS {content.qos} payload {content.payload[:DETAIL_MAX]!r}"
     return msgspec.json.encode(attributes).decode() + raw

@@ -7,6 +7,8 @@ microseconds each. Later publications pass untested.
 
 A publication's timestamp comes from the connection point that accepted it, so the cutoff includes CLOCKS_US for clock
 skew. Notifications that were already sent to the client are not recalled.
+
+A split message of which the new permission admits only some readings is reduced to those.
 """
 
 from __future__ import annotations
@@ -18,11 +20,13 @@ from hashlib import blake2b
 from typing import Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.messages import ValidPublication
 from cluster.users.permission import Permission
 from cluster.wire import columns
+from cluster.wire.split import is_split, narrowed
 
 CLOCKS_US = 60_000_000
 """The maximum clock skew assumed between connection points, in microseconds."""
@@ -57,6 +61,10 @@ class Guard:
         """Return whether the client may receive a publication that was accepted at `taken_us`."""
         return taken_us > self.until_us or self.permission.admits(payload)
 
+    def permitted_part(self, payload: bytes) -> bytes:
+        """Return what the client may receive of a publication that `admits` rejects; usually no bytes."""
+        return narrowed(payload, self.permission.admits) if is_split(payload) else b""
+
     def admitted(self, chunk: Chunk) -> Chunk:
         """Return the notifications that the client may receive."""
         until_us, runs = self.until_us, chunk.runs
@@ -66,11 +74,15 @@ class Guard:
         of_run = columns.unpack(columns.UINT32, chunk.run)
         # The notice that a rule has ended reveals no publication and is sent only once, so it always passes.
         ends = {place for place, one in enumerate(chunk.facts) if one.what == "ended"}
-        kept = [
-            place
-            for place, (run, payload) in enumerate(zip(of_run, payloads, strict=True))
-            if place in ends or self.admits(runs[run][2], payload)
-        ]
+        kept = []
+        for place, (run, payload) in enumerate(zip(of_run, payloads, strict=True)):
+            if place in ends or self.admits(runs[run][2], payload):
+                kept.append(place)
+            elif part := self.permitted_part(payload):
+                kept.append(place)
+                payloads[place] = part
+        if (payload := b"".join(payloads)) != chunk.payload:
+            chunk = replace(chunk, lengths=columns.pack(columns.UINT32, map(len, payloads)), payload=payload)
         return chunk if len(kept) == len(of_run) else chunk.select(np.array(kept, np.int64))
 
     def admitted_valid(self, publications: Iterable[ValidPublication]) -> list[ValidPublication]:

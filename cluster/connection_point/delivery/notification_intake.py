@@ -19,6 +19,7 @@ from cluster.connection_point.delivery.notification_writer import NotificationWr
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries
+from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
 from cluster.connection_point.journal import Journal, RemovePublisher, Took
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
@@ -85,7 +86,7 @@ class NotificationIntake:
             duplicates = self._watermarks.take(map(names.__getitem__, run_of), sequence_of)
         if duplicates:
             self._counters["duplicates"] += len(duplicates)
-        sessions = self._table.sessions
+        sessions, splits = self._table.sessions, SplitMessages(message.splits) if message.splits else None
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
@@ -106,6 +107,8 @@ class NotificationIntake:
                 chunk, results = self._folds.take(session, chunk)
                 if results is not None:
                     self._enqueue(session, results, exit_point, message, runs)
+            if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
+                chunk = splits.restored(session, chunk)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import NamedTuple
 
 from cluster.config import Durable, Flow
@@ -148,8 +149,10 @@ class DeliveryProgress:
                 break
             self.ready.popleft()
             if guard is not None and not _admits(guard, entry):
-                withheld.append(entry)
-                continue
+                if not (part := guard.permitted_part(entry.payload)):
+                    withheld.append(entry)
+                    continue
+                entry = replace(entry, payload=part)
             cost = entry.size
             self._used += 1
             self._used_bytes += cost

@@ -76,7 +76,13 @@ class DetachedPublishers:
 
     def report_clients(self, instance: int, first: int, events: list[bytes], done: Callable[[], None]) -> None:
         """Publish a batch of client events, and call `done` when it is acknowledged."""
-        self._publish(PUBLISHER_PREFIX + CLIENT_EVENTS, instance, _frame(first, events, 0, []), done)
+        self.report_results(PUBLISHER_PREFIX + CLIENT_EVENTS, instance, first, events, done)
+
+    def report_results(
+        self, publisher: str, instance: int, first: int, results: list[bytes], done: Callable[[], None]
+    ) -> None:
+        """Publish results in the name of a condition, and call `done` when they are acknowledged."""
+        self._publish(publisher, instance, _frame(first, results, 0, []), done)
 
     def report(self, publisher: str, notice: bytes, done: Callable[[], None] | None) -> None:
         """Publish a notice for uplinks (`wire/retention.py`), and call `done` when it is acknowledged."""

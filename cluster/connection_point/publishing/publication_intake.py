@@ -4,6 +4,10 @@ Publications are forwarded without being decoded, buffered until they are acknow
 client's window bounds its buffer, and a pool bounds the total. A publication with `valid_for` is acknowledged once it
 is both matched and on disk.
 
+A split message (`wire/split.py`) arrives as one publication, and is forwarded as one run of its readings. It needs
+credit only for the first of them, or a window smaller than the message would never admit it. A role accepts or refuses
+it as a whole.
+
 No application waits for the acknowledgement of a publication with `ack="none"` or QoS 0, unless it is rejected or has
 `valid_for`. Such acknowledgements only return credit, so they are deferred and sent in one frame:
 
@@ -19,13 +23,15 @@ from bisect import insort
 from collections.abc import Iterable
 from functools import partial
 
+from msgspec.structs import replace
+
 from cluster.config import Config
 from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
-from cluster.connection_point.publishing.publish_permissions import RefusedPublications
+from cluster.connection_point.publishing.publish_permissions import REFUSED, RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
@@ -35,6 +41,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.valid.replacing import Permits
 from cluster.connection_point.valid.validity import Validity
+from cluster.errors import NotPermittedError
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.mqtt.payloads import PayloadReader
@@ -43,6 +50,7 @@ from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX
 from cluster.wire.retention import marked
+from cluster.wire.split import is_split, publications_of, reading_count
 
 NO_CONNECTION = 1 << 62
 """A connection number that is never used, for requests whose reply is discarded."""
@@ -138,8 +146,11 @@ class PublicationIntake:
         count, size = len(lengths) // 4, len(payload)
         if first != publications.next_sequence:
             self._start(session, first)
+        credited, split = first + count - 1, b""
+        if count == 1 and publications.is_mqtt and is_split(payload):
+            count, split = reading_count(payload), payload
         last = first + count - 1
-        self.credit.take(session, last, count, size)
+        self.credit.take(session, credited, count, size)
         publications.next_sequence = last + 1
         can_wait = is_single_reading = False
         if frame.acknowledge or frame.valid_for_ms:
@@ -148,7 +159,7 @@ class PublicationIntake:
             has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
             can_wait, is_single_reading = has_bytes and last < publications.credit_upto, True
         # A client never resends more publications than its window holds.
-        oldest, settled = last - self._flow.publish_window, publications.settled
+        oldest, settled = credited - self._flow.publish_window, publications.settled
         run = Run(
             session.client_id,
             session.instance,
@@ -162,16 +173,21 @@ class PublicationIntake:
             can_wait,
             is_single_reading,
         )
-        if session.permission.must_check(payload):
+        self._recent.accepted.append(run)
+        if split:
+            split, lengths, payload = self._split(session, run, split)
+            run = run if split is REFUSED else replace(run, split=split)
+        elif session.permission.must_check(payload):
             lengths, payload = self._authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
             lengths, payload = self._marked(session, frame, lengths, payload)
         taken = (run, lengths, payload, size)
         publications.unacknowledged.append(taken)
-        self._recent.accepted.append(run)
         self._counters["accepted"] += count
         session.traffic.published += count
-        if frame.valid_for_ms:
+        if frame.valid_for_ms and split:
+            self._keep(session, replace(frame, first_sequence=last), [split], now_us)
+        elif frame.valid_for_ms:
             self._keep(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
 
@@ -221,6 +237,19 @@ class PublicationIntake:
         lengths, payload, refused = session.publications.refused.authorize(published, first, lengths, payload)
         self._counters["refused_publish"] += refused
         return lengths, payload
+
+    def _split(self, session: Session, run: Run, message: bytes) -> tuple[bytes, bytes, bytes]:
+        """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload."""
+        try:
+            message = self.published(session, message)
+        except NotPermittedError as error:
+            message, pieces = REFUSED, [REFUSED] * run.count
+            sequences = range(run.first_sequence, run.last_sequence + 1)
+            session.publications.refused.reasons.update(dict.fromkeys(sequences, str(error)))
+            self._counters["refused_publish"] += run.count
+        else:
+            pieces = publications_of(message, self._limits.string_bytes)
+        return message, columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
     def _marked(self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
         """Return the lengths and payload of retained publications with the marks that an uplink needs."""

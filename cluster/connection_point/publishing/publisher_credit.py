@@ -16,7 +16,7 @@ that exceeds every window granted to it is disconnected, with `over_credit`. An 
 place for it would close a window of 1 permanently.
 
 A second window, in bytes, bounds the buffer for one client, and a pool bounds the total. An MQTT client's last
-publication may overshoot the byte window.
+publication may overshoot the byte window, and the readings of its last split message may overshoot both windows.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@ folds                feeds matches to rules, drives their clock, and queues thei
 folded_subscription  one subscription's rule state and backlog
 fold_store           persists the rule state of durable sessions
 fold_resumption      restores rule state after a crash or a migration
+forwarders           asks gateways and links for the progress that timers wait for
 skip_notices         counts and reports the readings that rules skip
 session_rules        per-session state for migrating the rules of non-durable sessions
 conditions/          hosts the runners of named conditions and shared rules

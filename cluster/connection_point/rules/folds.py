@@ -33,6 +33,7 @@ from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.records import Session
 from cluster.connection_point.rules.fold_store import FoldStore
 from cluster.connection_point.rules.folded_subscription import Backlog, FoldedSubscription, Taken
+from cluster.connection_point.rules.forwarders import Forwarders
 from cluster.connection_point.rules.lifetimes import Lifetime, Lifetimes
 from cluster.connection_point.rules.skip_notices import SkipNotices
 from cluster.connection_point.state.clock import Clock
@@ -74,6 +75,12 @@ def _is_migrating(folded: FoldedSubscription[Session]) -> bool:
     return folded.awaits_state or folded.session.is_frozen or folded.session.rules.are_stopped
 
 
+def _may_emit(folded: FoldedSubscription[Session]) -> bool:
+    """Return whether a rule has processed all readings that have arrived, and its client's queue has space."""
+    session = folded.session
+    return not (folded.awaits_valid or folded.awaits_state or session.is_frozen) and session.is_within_limit
+
+
 def _replay_of(folded: FoldedSubscription[Session]) -> Replay | None:
     return folded.session.subscriptions.replays.get(folded.number)
 
@@ -106,6 +113,7 @@ class Folds:
         self.store = FoldStore(journal)
         self.lifetimes = Lifetimes()
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
+        self.forwarders = Forwarders(clock, membership, table, out, channel, self._confirm)
         self.away_since_us = 0
         """When this connection point went down before its restart, in microseconds since 1970.
 
@@ -461,7 +469,7 @@ class Folds:
         if folded is None or folded.fold is None:
             return
         results = (
-            folded.fold.advance(time_us) if is_over else self._advance_past(folded, replay, time_us - self._grace_us)
+            folded.fold.finish(time_us) if is_over else self._advance_past(folded, replay, time_us - self._grace_us)
         )
         self._push_past(folded, replay, results)
         if replay.past.is_warm and not replay.cursor.is_caught_up and (state := folded.fold.current()):
@@ -623,10 +631,7 @@ class Folds:
             seen.append(folded)
             if _is_behind(folded):
                 continue
-            if (
-                not (folded.awaits_valid or folded.awaits_state or folded.session.is_frozen)
-                and folded.session.is_within_limit
-            ):
+            if _may_emit(folded):
                 self.store.changed(folded)
                 results = folded.fold.advance(self._clock_us)
                 if results:
@@ -635,6 +640,16 @@ class Folds:
                 folded.fold.hold(self._clock.time_us)
         for folded in seen:
             self.schedule(folded)
+        self.forwarders.tick()
+
+    def _confirm(self, folded: FoldedSubscription[Session], forwarder: str, until_us: int) -> None:
+        """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""
+        if folded.fold is None or _is_behind(folded) or _is_migrating(folded) or not _may_emit(folded):
+            return
+        self.store.changed(folded)
+        if results := folded.fold.confirm(forwarder, min(until_us - self._grace_us, self._clock_us)):
+            self._push(folded.session, folded.number, results)
+        self.schedule(folded)
 
     def _end_pause(self) -> None:
         """End the outage after a restart, and postpone the durable rules' timers by its length.
@@ -658,6 +673,8 @@ class Folds:
             return
         if folded.fold.skips.counts:
             self.notices.collect(folded)
+        if folded.fold.timelines and folded.fold.awaited:
+            self.forwarders.waiting[folded] = None
         due_us = folded.fold.due_us
         if folded.due_us is None or due_us < folded.due_us:
             folded.due_us = due_us

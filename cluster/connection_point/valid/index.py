@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from cluster.language.normal import STRING, Conjunction, Kinds, NormalForm, OneOf, Pattern
 from cluster.language.patterns import literal_pieces, split_like
+from cluster.wire.split import readings_in
 
 Key = tuple[str, int, int]
 """(publisher, instance, sequence)."""
@@ -87,9 +88,10 @@ class AttributeIndex:
     """The id of the last publication indexed so far, while this index is being built."""
 
     def add(self, key: Key, attributes: Mapping[str, object]) -> None:
-        value = attributes.get(self.name)
-        if value is not None:
-            self.postings.add(hash(value), key)
+        for reading in readings_in(attributes):
+            value = reading.get(self.name)
+            if value is not None:
+                self.postings.add(hash(value), key)
 
 
 class ValidIndex:
@@ -114,8 +116,9 @@ class ValidIndex:
 
     def remove(self, key: Key, attributes: Mapping[str, object]) -> None:
         self._count -= 1
-        for index in self._attributes.values():
-            index.postings.discard(hash(attributes.get(index.name)), key)
+        for reading in readings_in(attributes):
+            for index in self._attributes.values():
+                index.postings.discard(hash(reading.get(index.name)), key)
         depth, levels = _levels_of(attributes.get(TOPIC))
         self._depths[depth].discard(key)
         for postings, level in zip(self._levels, levels, strict=False):
@@ -163,7 +166,7 @@ class ValidIndex:
                 elif index.is_complete:
                     index.used_ms = now_ms
                     tests.append([index.postings.of(hash(value)) for value in atom.values])
-            elif type(atom) is Pattern and atom.attribute == TOPIC:
+            elif type(atom) is Pattern and atom.attribute == TOPIC and atom.operator != "matches":
                 patterns.append(atom)
             elif type(atom) is Kinds and atom.attribute == TOPIC and not atom.mask & STRING:
                 tests.append([self._depths[_NO_TOPIC]])

@@ -23,13 +23,17 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
+import msgspec
 import numpy as np
 
+from cluster.config import ClientLimits
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.valid.valid import Key
+from cluster.language import decode_normal, normal_matches
 from cluster.messages import ValidPublication
 from cluster.wire import columns
 from cluster.wire.frames import NotifyValid
+from cluster.wire.split import is_split, publications_of, reading_count
 
 Origin = tuple[str, int]
 """(publisher, instance), where the instance identifies one run of the publisher's program."""
@@ -116,12 +120,19 @@ class Initial:
         return False
 
     def take(
-        self, most: int, most_bytes: int, wanted: Callable[[ValidPublication], bool] | None = None
+        self,
+        most: int,
+        most_bytes: int,
+        wanted: Callable[[ValidPublication], bool] | None = None,
+        takes_original: Callable[[bytes], bool] | None = None,
+        string_bytes: int = ClientLimits().string_bytes,
     ) -> tuple[list[ValidPublication], list[ValidPublication]]:
         """Return the next retained publications to deliver, and those skipped because they also arrive live.
 
         Args:
             wanted: A final filter. A publication that it rejects may still be delivered live.
+            takes_original: Whether a split message is delivered whole. Otherwise its matching readings are delivered.
+            string_bytes: The limit for an attribute of such a reading.
         """
         chosen: list[ValidPublication] = []
         passed: list[ValidPublication] = []
@@ -131,7 +142,12 @@ class Initial:
             if not heads or (len(heads) < len(parts) and self.waits):
                 break
             first = heads[0] if len(heads) == 1 else min(heads, key=_key)
-            key = _key(first)
+            key, count = _key(first), 1
+            if is_split(first.payload):
+                if takes_original is None or not takes_original(first.payload):
+                    self._separate(key, string_bytes)
+                    continue
+                count = reading_count(first.payload)
             contested = False  # whether the results may also contain an older version of its replacing key
             for slot, part in self.parts.items():
                 if part.buffer and _key(part.buffer[0]) == key:
@@ -152,10 +168,21 @@ class Initial:
             if wanted is not None and not wanted(first):
                 continue
             if not first.settled:
-                self._given.setdefault(key[:2], set()).add(key[2])
+                self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1))
             chosen.append(first)
             most_bytes -= len(first.payload) + len(first.publisher) + 24
         return chosen, passed
+
+    def _separate(self, key: Key, string_bytes: int) -> None:
+        """Replace the split message at the head of the buffers by those of its matching readings that are still due."""
+        form = decode_normal(self.normal_form)
+        for buffer in (part.buffer for part in self.parts.values() if part.buffer and _key(part.buffer[0]) == key):
+            message = buffer.popleft()
+            for before, payload in enumerate(reversed(publications_of(message.payload, string_bytes))):
+                reading = msgspec.structs.replace(message, sequence=message.sequence - before, payload=payload)
+                is_due = self.upto is None or _key(reading) > self.upto  # a restarted search finds the message again
+                if is_due and normal_matches(form, msgspec.msgpack.decode(payload)):
+                    buffer.appendleft(reading)
 
     # Restoring after a restart -------------------------------------------------------------------------------------
 

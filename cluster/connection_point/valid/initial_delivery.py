@@ -12,6 +12,7 @@ from itertools import islice
 
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal, Took
 from cluster.connection_point.records import Session
@@ -103,7 +104,7 @@ class InitialDelivery:
 
     def _give_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained publications; return whether the subscription now has all of them."""
-        given, passed = initial.take(min(credit, PIECE), self._limits.frame_bytes // 2, _wanted(session, initial))
+        given, passed = self._take(session, initial, min(credit, PIECE))
         self._note_settled((*given, *passed))
         if session.guard is not None:
             given = session.guard.admitted_valid(given)
@@ -136,7 +137,7 @@ class InitialDelivery:
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained publications; return whether the subscription now has all of them."""
         while not initial.over and durable.accepts_valid(initial.number):
-            given, passed = initial.take(PIECE, self._limits.frame_bytes // 2, _wanted(session, initial))
+            given, passed = self._take(session, initial, PIECE)
             if not given and not passed:
                 break
             for key in self._note_settled((*given, *passed)):
@@ -155,6 +156,18 @@ class InitialDelivery:
             durable.give(initial.number, given)
             self._counters["valid_given"] += len(given)
         return initial.over
+
+    def _take(
+        self, session: Session, initial: Initial, most: int
+    ) -> tuple[list[ValidPublication], list[ValidPublication]]:
+        def takes_original(message: bytes) -> bool:
+            is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.folds
+            return is_plain and session.permission.admits(message)
+
+        limits = self._limits
+        return initial.take(
+            most, limits.frame_bytes // 2, _wanted(session, initial), takes_original, limits.string_bytes
+        )
 
     def _note_settled(self, publications: tuple[ValidPublication, ...]) -> dict[tuple[str, int], None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.

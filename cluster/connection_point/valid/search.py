@@ -10,6 +10,7 @@ from cluster.connection_point.valid.valid import ValidPublications, attributes_o
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.messages import ValidPublication
+from cluster.wire.split import READINGS, readings_in
 
 SORTED_MAX = 2_000
 """The maximum number of candidate ids that a search sorts.
@@ -68,7 +69,14 @@ class ValidSearch:
             count += 1
             self._looks_left -= 1
             self.after = key
-            if normal_matches(self._form, attributes_of(valid.payload)):
+            attributes = attributes_of(valid.payload)
+            if READINGS in attributes:
+                readings = readings_in(attributes)
+                count += len(readings)
+                is_match = any(normal_matches(self._form, reading) for reading in readings)
+            else:
+                is_match = normal_matches(self._form, attributes)
+            if is_match:
                 self.found.append(outward(key, valid, now_ms))
                 self._bytes_left -= len(valid.payload) + len(key[0]) + 24
         else:

@@ -13,6 +13,8 @@ publisher retransmits it after a crash. Handovers and withdrawals are also persi
 A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
 undecided publication, because that publication may yet be dropped.
 
+A split message (`wire/split.py`) is stored as one publication, and is found by any of its readings.
+
 Expiry uses the Tick clock in memory and wall-clock time on disk. Changing the system clock during downtime shifts the
 expiry, but the remaining time never exceeds the original time to live.
 """
@@ -370,6 +372,10 @@ class ValidPublications:
             found.append(following[:2])
             following = next(self._valid.irange((following[0], following[1] + 1, -1)), None)
         return found
+
+    def of_instance(self, publisher: str, instance: int) -> list[Kept]:
+        """Return the publications of one publisher instance, oldest first."""
+        return [self._valid[key] for key in self._valid.irange((publisher, instance, 0), (publisher, instance + 1, -1))]
 
     def remove_all(self, publisher: str, instance: int) -> None:
         """Remove all publications of one publisher instance."""

@@ -55,6 +55,7 @@ from cluster.messages.ids import first_number
 from cluster.messages.valid import ValidSearches
 from cluster.wire.frames import UNTIL_UNPUBLISHED, Done, Refused
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, removal_notice, withdrawal_notice
+from cluster.wire.split import is_split, publications_of
 
 RETRY_MS = 1_000
 """The pause before a departing connection point offers its retained publications again, after all peers refused."""
@@ -239,7 +240,7 @@ class Validity:
         claimed: dict[str, Key] = {}
         for place, payload in enumerate(payloads):
             key = (publisher, instance, first_sequence + place)
-            if not well_formed(payload, self._limits):
+            if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
             kept = Kept(time_us, until_us, expires_ms, False, payload)
             if keys and keys[place]:
@@ -404,7 +405,11 @@ class Validity:
                     reply = partial(report, WITHDRAWALS, withdrawal_notice(key, by), reply)
                 if removed and self.replacing.is_watched:
                     last = max(removed, key=lambda one: one.version)
-                    notice = removal_notice(key, (last.publisher, last.instance, last.sequence), last.payload)
+                    *earlier, notice = _removal_notices(
+                        key, (last.publisher, last.instance, last.sequence), last.payload
+                    )
+                    for one in earlier:
+                        report(REMOVALS, one, None)
                     reply = partial(report, REMOVALS, notice, reply)
             reply()
 
@@ -413,7 +418,8 @@ class Validity:
     def _report_removal(self, origin: Key, kept: Kept) -> None:
         """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
         if self.report is not None and self._settings.forwarded:
-            self.report(REMOVALS, removal_notice(kept.key, origin, kept.payload), None)
+            for notice in _removal_notices(kept.key, origin, kept.payload):
+                self.report(REMOVALS, notice, None)
 
     def _begin(
         self,
@@ -614,6 +620,14 @@ class Validity:
         if handover is not None and handover.retry_ms is not None and now_ms >= handover.retry_ms:
             handover.retry_ms = None
             self._hand_over()
+
+
+def _removal_notices(key: str, origin: Key, payload: bytes) -> list[bytes]:
+    """Return a notice for each reading, since any reading of a split message may be the last that crossed a link."""
+    publisher, instance, last = origin
+    readings = publications_of(payload, string_bytes=1 << 32) if is_split(payload) else [payload]
+    numbered = enumerate(readings, last + 1 - len(readings))
+    return [removal_notice(key, (publisher, instance, sequence), one) for sequence, one in numbered]
 
 
 def _search(asker: int, normal_form: bytes, after: Key | None) -> ValidSearch:

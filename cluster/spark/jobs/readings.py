@@ -1,6 +1,6 @@
 """Extracts sensor readings (station, quantity, time, value) from the matched output.
 
-This is the Spark version of the rules in `cluster.readings.reading`.
+This is the Spark version of the rules in `cluster.readings.reading` and `cluster.reading_time`.
 
 Readings are assigned to hours and days by the column `moment`. If timestamps mark the end of the measured interval,
 `moment` is one microsecond earlier, so that midnight belongs to the previous day. `local` is `moment` in local time.
@@ -14,9 +14,12 @@ import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
+from cluster.reading_time import EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, STAMPS, TIME_OFFSET
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import number, text
+from cluster.timestamps import EARLIEST
+from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.results import SCOPE_ATTRIBUTE
 
 COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
@@ -81,11 +84,21 @@ def _micros(value: Column) -> Column:
 def event_time(columns: ReadingColumns) -> Column:
     """Return the event time of a publication, taken from its time attribute if possible.
 
-    A time that is missing, invalid or too far in the future falls back to the publish time, and then to the time at
-    which the broker accepted the publication.
+    A time that is missing, invalid or too far in the future falls back to the time at which the first broker accepted
+    the publication, then to the publish time, and then to the time at which this cluster accepted it.
     """
-    times = (own_time(columns), F.col("time_published"))
-    return F.coalesce(*(F.when(~_is_ahead(time, columns), time) for time in times), F.col("time_accepted"))
+    own, published = (F.when(~_is_ahead(time, columns), time) for time in (own_time(columns), F.col("time_published")))
+    sent, offset_s = F.coalesce(_first_accepted(), published, F.col("time_accepted")), number(TIME_OFFSET)
+    offset_us = F.when((offset_s > -OFFSET_MAX_S) & (offset_s < 0), F.round(offset_s * 1e6).cast("bigint")).otherwise(0)
+    return F.coalesce(own, F.timestamp_micros(F.unix_micros(sent) + offset_us))
+
+
+def _first_accepted() -> Column:
+    """Return the time that a gateway or link has added to a publication, or null."""
+    stamps = number(EDGE_TIME), F.when(text(ORIGIN_CLUSTER).isNotNull(), number(ORIGIN_TIME))
+    first_s = F.least(*(F.when((one >= EARLIEST) & ~F.isnan(one), one) for one in stamps))
+    first_us = F.round(F.least(first_s, F.lit(YEAR_9999_US / 1e6)) * 1e6).cast("bigint")
+    return F.when(first_s.isNotNull(), F.least(F.timestamp_micros(first_us), F.col("time_accepted")))
 
 
 def _is_ahead(time: Column, columns: ReadingColumns) -> Column:
@@ -146,7 +159,7 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
 
 def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[str, Column]) -> DataFrame:
     named = F.col("strings")[columns.quantity]
-    passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others)
+    passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others, *STAMPS)
     numeric = F.array_union(F.map_keys("numbers"), F.map_keys("integers"))
     names = F.when(named.isNotNull(), F.array(named)).otherwise(
         F.array_except(numeric, F.array(*map(F.lit, passed_over)))

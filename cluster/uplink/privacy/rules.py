@@ -80,6 +80,7 @@ class Privacy:
         self._coarseners = [Coarsener(rule) for rule in settings.coarsen]
         self._coarsened = Names(name for one in self._coarseners for name in one.names)
         self._interval_s = max((rule.interval_s for rule in settings.coarsen), default=0)
+        self.hold_us = 1_000_000 * self._interval_s
         self._hides_values = bool(settings.without or settings.coarsen or settings.set) or self._only is not None
         self._has_rules = self._hides_values or self._never is not None or settings.readings != ALL
         self._hides_publisher = any(name in self._without for name in PUBLISHER_NAMES) or (

@@ -115,9 +115,11 @@ class Device(MqttClient):
         self._in_flight, self._released, self._packet_id = {}, set(), 0
         self.retained = []
 
+    def _new_message(self, number, topic):
+        return mqtt_message(self.run.rng, number, self.login, topic, self.version)
+
     def _message(self, level, *, retain):
-        run, topic = self.run, f"dev/{self.login.user}/{level}"
-        message = run.ledger.add(lambda number: mqtt_message(run.rng, number, self.login, topic, self.version))
+        message = self.run.ledger.add(lambda number: self._new_message(number, f"dev/{self.login.user}/{level}"))
         message.retain = retain
         if retain:
             self.retained.append(message)
@@ -220,7 +222,7 @@ class Subscriber(MqttClient):
 
     def __init__(self, run, name, login, *, is_persistent):
         super().__init__(run, name, login, is_persistent=is_persistent)
-        self.is_ready, self.retained = False, {}
+        self.is_ready, self.retained, self.request = False, {}, packets.TopicRequest("#", 1)
 
     async def act(self):
         while True:
@@ -228,7 +230,7 @@ class Subscriber(MqttClient):
             if self.is_persistent and self.is_ready:
                 require(connection.is_resumed, f"liveness: {self.name} has lost its session")
             else:
-                connection.send(packets.SubscribePacket(1, (packets.TopicRequest("#", 1),)))
+                connection.send(packets.SubscribePacket(1, (self.request,)))
             if self.run.has_faults and self.is_ready and self.run.rng.random() < 0.5:
                 await asyncio.sleep(self.run.rng.random())
                 connection.socket.close()
@@ -239,13 +241,17 @@ class Subscriber(MqttClient):
         if isinstance(packet, packets.SubackPacket):
             self.is_ready = True
             return
+        self._take(connection, packet)
+        if packet.qos:
+            connection.send(packets.PubackPacket(packet.packet_id))
+
+    def _take(self, connection, packet):
         properties = packet.properties.user_property if self.version == 5 else None
         delivery = Delivery(packet.topic, packet.payload, properties)
         message = self.run.ledger.delivered(self.name, self.login, connection.began, delivery)
         if packet.retain:
             self.retained.setdefault(packet.topic, []).append(message)
-        if packet.qos:
-            connection.send(packets.PubackPacket(packet.packet_id))
+        return message
 
     def missing(self):
         if not self.is_persistent:

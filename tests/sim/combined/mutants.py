@@ -6,12 +6,14 @@ from contextlib import nullcontext
 from unittest.mock import patch
 
 from cluster.client.core.positions import Positions
+from cluster.connection_point.delivery.split_messages import SplitMessages
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.mqtt.connection import MqttConnection
 from cluster.mqtt.publishing import MqttPublishing
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
 from cluster.users.publishing_rights import PublishingRights
+from cluster.wire.split import is_split, publications_of
 
 
 def will_reserves_credit():
@@ -94,12 +96,33 @@ def one_role_per_subject():
     return patch.object(Gate, "permission", permission)
 
 
+def original_for_last_reading():
+    """A user who may receive the last reading of a split message gets the original."""
+    original = Permission.admits
+
+    def admits(self, payload):
+        return original(self, publications_of(payload, 1 << 16)[-1] if is_split(payload) else payload)
+
+    return patch.object(Permission, "admits", admits)
+
+
+def original_for_each_reading():
+    """A subscriber gets the original once for each reading that matches."""
+    original = SplitMessages._rows_of
+
+    def rows_of(self, session, place, readings):
+        return [row for one in readings for row in original(self, session, place, [one])]
+
+    return patch.object(SplitMessages, "_rows_of", rows_of)
+
+
 MUTANTS = {
     one.__name__.replace("_", "-"): one
     for one in (
         *(will_reserves_credit, payload_not_bound, filter_sees_attributes_only),
         *(sdk_brings_payload, any_key, deadline_runs_while_paused),
         *(stale_acknowledgement, arrival_counts_as_seen, one_role_per_subject),
+        *(original_for_last_reading, original_for_each_reading),
     )
 }
 

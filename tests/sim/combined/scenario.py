@@ -25,6 +25,7 @@ from tests.sim.combined.messages import ROOT
 from tests.sim.combined.network import Network, SimulatedLoop
 from tests.sim.combined.programs import Publisher, Reader
 from tests.sim.combined.roles import PASSWORD, PUBLISHING, RATES, RECEIVING, Edition, History, Login, Rights
+from tests.sim.combined.splitting import RULES, SplitDevice, SplitLedger, SplitSubscriber
 from tests.unit.users.test_tokens import token
 
 PATIENCE_S = 90
@@ -32,6 +33,8 @@ PATIENCE_S = 90
 FLOOD = 170
 """A burst so long that the broker stops reading the socket."""
 BOSS = Login("boss")
+SPLITTING = range(3, 1 << 62, 4)
+"""The seeds whose devices send several readings in a message."""
 
 
 class Run:
@@ -42,29 +45,35 @@ class Run:
         self._loop, self._trace = asyncio.get_running_loop(), trace
         config = Config(
             layers=Layers(connection_points=rng.choice((1, 2, 2)), access_points=1, matchers=1, exit_points=1),
-            mqtt=MqttSettings(payloads=[MqttPayload(f"dev/+/+/{ROOT}", ROOT)]),
+            mqtt=MqttSettings(payloads=[MqttPayload(f"dev/+/+/{ROOT}", ROOT), *RULES]),
             client_limits=ClientLimits(partial_frame_ms=1000),
         )
         self.network = Network(config, rng)
-        self.ledger = Ledger(History(), self.note)
+        splits = seed in SPLITTING
+        device, self._subscriber = (SplitDevice, SplitSubscriber) if splits else (Device, Subscriber)
+        self.ledger = (SplitLedger if splits else Ledger)(History(), self.note)
         self.has_faults, self.has_crashes, self._upheavals = True, False, []
         self._token_s = rng.choice((4, 3600))
         self._first = Edition({"boss": Rights()}, {"boss": "boss"})
 
         floods = rng.random() < 0.06
         self.devices = [
-            Device(self, name, self._publishing(name), self._bursts()) for name in ("p0", "p1")[: rng.randint(1, 2)]
+            device(self, name, self._publishing(name), self._bursts()) for name in ("p0", "p1")[: rng.randint(1, 2)]
         ]
         if floods:
             self.devices.append(Device(self, "flood", self._login("flood", Rights(sets_owner=True, per_s=20)), [FLOOD]))
         self._program = Publisher(self, "p2", self._publishing("p2"), self._bursts())
         self._publishers = [*self.devices, self._program]
         # Subscribers with tokens share one subject, and each has its own role.
+        subscriber = self._subscriber
         self._subscribers = [
-            Subscriber(self, "s0", self._login("s0", RECEIVING[0]), is_persistent=True),
-            Subscriber(self, "s1", self._login("s1", rng.choice(RECEIVING), "ana"), is_persistent=rng.random() < 0.5),
+            subscriber(self, "s0", self._login("s0", RECEIVING[0]), is_persistent=True),
+            subscriber(self, "s1", self._login("s1", rng.choice(RECEIVING), "ana"), is_persistent=rng.random() < 0.5),
             Reader(self, "s2", self._login("s2", rng.choice(RECEIVING), "ana")),
         ]
+        if splits:
+            login = self._login("s3", rng.choice(RECEIVING))
+            self._subscribers.append(SplitSubscriber(self, "s3", login, is_persistent=True, only_part=1))
 
     @property
     def deliveries(self):
@@ -216,7 +225,7 @@ class Run:
 
             await self.until(lambda: not stalled(), lambda: f"{stalled()} cannot publish")
             await self.until(lambda: not missing(), lambda: f"accepted and not delivered: {missing()}")
-            newcomer = Subscriber(self, "newcomer", BOSS, is_persistent=False)
+            newcomer = self._subscriber(self, "newcomer", BOSS, is_persistent=False)
             reading.append(group.create_task(newcomer.act()))
             await self._check_retained(newcomer)
             await asyncio.sleep(0.4)

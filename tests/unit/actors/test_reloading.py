@@ -95,6 +95,8 @@ async def test_conditions_change_live_and_unchanged_ones_keep_their_state(path):
         assert "needs a restart: layers.matchers" in await kittiwake("reload")
         assert [one.name for one in await client.conditions()] == ["kept", "new"]
         assert "applies that" not in await kittiwake("status")
+        ended = await anext(results)
+        assert (ended.what, ended.attributes["condition"]) == ("left", "old")
 
         await client.publish({"truck": "a", "t": 30})
         while "truck" not in (result := (await anext(results)).attributes):

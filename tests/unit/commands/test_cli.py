@@ -82,7 +82,7 @@ def test_without_the_broker_it_says_which_extra(command: list[str], missing: str
     environment = {**os.environ, "HOME": str(tmp_path)}
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False)
     assert done.returncode == 1
-    assert "needs the broker" in done.stderr
+    assert f"`{command[0]}` needs the extra `broker`" in done.stderr
     assert "pip install '.[broker]'" in done.stderr
     assert "Traceback" not in done.stderr
 

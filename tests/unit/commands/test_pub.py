@@ -44,9 +44,9 @@ def test_a_reading_as_an_argument(broker: FakeBroker) -> None:
     assert [attributes for _, _, attributes in broker.published] == [{"no2": 45, "ort": "Köln"}]
     result = pub('{"no2": 45}', "{no2: 46}", '{"no2": 47, "tags": ["a"]}')
     assert result.exit_code == 1
+    assert broker.published[-1][2] == {"no2": 47, "tags.0": "a"}
     assert result.stderr.splitlines() == [
         "reading 2: not JSON: Expecting property name enclosed in double quotes at character 2",
-        "1 attribute left out, as only scalars and objects are published",
         "2 readings published, 0 refused, 1 bad reading",
         """a reading is a JSON object in single quotes: kittiwake pub '{"station": "roof", "no2": 45}'""",
     ]

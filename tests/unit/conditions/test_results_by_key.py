@@ -125,7 +125,7 @@ async def test_a_subscriber_learns_that_its_alarms_were_discarded(receive):
             await boss.define("other", f"t is number then when t > {limit} per shed", replace=True)
             await boss.define("warm", WARM.replace("8", str(limit)), replace=True)
             await boss.publish_many(READINGS)
-        assert temperatures(await rest(stream)) == [10, "restarted", 10]
+        assert temperatures(await rest(stream)) == [10, 10, "restarted", 10], "the second result ends the alarm"
 
 
 @conversation

@@ -177,7 +177,7 @@ def test_what_can_be_no_attribute_is_left_out_and_counted() -> None:
     found = reader.attributes("t", json.dumps({"é" * 129: 1, "": 2, **{f"n{one}": one for one in range(300)}}).encode())
     assert len(found) == 256
     assert found["topic"] == "t"
-    assert reader.left_out == 302 - 255
+    assert reader.left_out == 302 - 254  # the attribute that counts them takes a place
     AttributePacker().pack(found)
 
 

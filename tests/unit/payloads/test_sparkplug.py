@@ -1,11 +1,17 @@
 """Tests of Sparkplug B payloads, and of the aliases that birth messages declare."""
 
 import struct
+from contextlib import closing
 
 import pytest
 
+from actors.storage.session_store import SessionFiles
+from cluster.config import Config
+from cluster.connection_point.machine import ConnectionPoint
+from cluster.messages import Drained, JournalRestored, Log, Store, Tick
 from cluster.payloads import sparkplug as decoder
 from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
 from tests.unit.payloads.samples import field, metric, read, sparkplug
 
 BIRTH = sparkplug(metric(name="Inputs/Temp", alias=0, datatype=2, int=7), metric(name="on", alias=1, bool=True))
@@ -50,6 +56,8 @@ def test_data_types():
         "group": "plant",
         "node": "edge",
         "device": "pump",
+        "message_type": "DDATA",
+        "historical": False,
         "time": 1_780_000_000,
     }
 
@@ -123,3 +131,64 @@ def test_buffered_values_of_a_metric_are_separate_readings():
     at = 1_779_999_000_000
     payload = sparkplug(metric(name="t", at=at + 1000, int=20), metric(name="t", at=at, int=90))
     assert read(payload, "spBv1.0/g/NDATA/n").items() >= {"t": 20, "0.t": 90, "0.time": at / 1000}.items()
+
+
+def test_levels_are_counted_from_the_namespace():
+    for reader in (PayloadReader(), PayloadReader((PayloadRule("#", format="sparkplug"),))):
+        reader.attributes("plant/spBv1.0/g/NBIRTH/p", BIRTH)
+        found = reader.attributes("plant/spBv1.0/g/NDATA/p", DATA)
+        assert (found["Inputs/Temp"], found["group"], found["node"], found.get("device")) == (-5, "g", "p", None)
+        assert "Inputs/Temp" not in reader.attributes("other/spBv1.0/g/NDATA/p", DATA)
+
+
+def test_commands_and_history_are_not_live_readings():
+    command = read(sparkplug(metric(name="Temp", int=90)), "spBv1.0/g/NCMD/n")
+    assert (command.get("Temp"), command["command.Temp"], command["message_type"]) == (None, 90, "NCMD")
+    old = metric(name="Temp", int=90, historical=True, at=1_779_999_000_000)
+    history = read(sparkplug(old), "spBv1.0/g/NDATA/n")
+    assert (history.get("Temp"), history["0.Temp"], history["historical"]) == (None, 90, True)
+    mixed = read(sparkplug(old, metric(name="rpm", int=1)), "spBv1.0/g/NDATA/n")
+    assert (mixed.get("Temp"), mixed["rpm"], mixed["historical"]) == (None, 1, False)
+
+
+def test_a_reading_has_the_time_of_its_capture():
+    payload = sparkplug(metric(name="t", int=1, at=1_779_999_400_000))
+    assert read(payload, "spBv1.0/g/NDATA/n")["time"] == 1_779_999_400
+    assert read(payload, "spBv1.0/g/NBIRTH/n")["time"] == 1_780_000_000
+
+
+def test_split_gives_history_oldest_first():
+    at = 1_779_999_000_000
+    payload = sparkplug(
+        metric(name="t", int=3),
+        metric(name="h", int=4, at=at + 9000),
+        metric(name="t", int=2, historical=True, at=at + 1000),
+        metric(name="t", int=1, historical=True, at=at),
+    )
+    found = PayloadReader((PayloadRule("#", split=True),)).readings("spBv1.0/g/NDATA/n", payload)
+    assert [(one.get("t"), one["time"] - at / 1000, one["historical"], one["node"]) for one in found] == [
+        (1, 0, True, "n"),
+        (2, 1, True, "n"),
+        (None, 9, False, "n"),
+        (3, 1000, False, "n"),
+    ]
+
+
+def started(disk):
+    point = ConnectionPoint(0, 1, Config())
+    point.handle(JournalRestored(disk.read(), 0))
+    return point
+
+
+def test_aliases_survive_a_restart(tmp_path):
+    with closing(SessionFiles(tmp_path, 0, 1000)) as disk:
+        point = started(disk)
+        for expected in (1, 0):  # a repeated birth is not written again
+            client(point.parts.payloads, "edge").attributes("spBv1.0/g/NBIRTH/n", BIRTH)
+            writes = [write for one in point.handle(Drained()) if type(one) is Store for write in one.writes]
+            assert len(writes) == expected
+            disk.write(writes)
+        point = started(disk)
+    assert client(point.parts.payloads, "edge").attributes("spBv1.0/g/NDATA/n", DATA)["Inputs/Temp"] == -5
+    assert list(client(point.parts.payloads, "other").attributes("spBv1.0/g/NDATA/n", DATA)) == ["topic"]
+    assert any("no birth message" in one.text for one in point.handle(Tick(1000)) if type(one) is Log)

@@ -8,9 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
 from cluster.readings import CityGenerator, CsvFile, JsonLinesFile, ReadingsError, open_readings
 from cluster.readings.source import TROUBLES_KEPT
 from cluster.readings.tabular import LINE_BYTES_MAX, parse_json_line
+from cluster.readings.times import survey_times
 from cluster.readings.values import ValueRefused
 
 
@@ -98,15 +101,33 @@ def test_json_lines(tmp_path: Path) -> None:
     assert (readings.report.rows, readings.report.published) == (5, 2)
 
 
-def test_lists_in_json_lines_are_left_out(tmp_path: Path) -> None:
+def test_lists_in_json_lines_are_read_as_over_mqtt(tmp_path: Path) -> None:
     path = tmp_path / "a.jsonl"
-    path.write_text('{"a": 1}\n{"a": 2, "tags": ["x"], "b": {"raw": [1]}}\n{"a": 3, "tags": []}\n{"tags": []}\n')
-    readings = JsonLinesFile(path)
-    assert list(readings) == [{"a": 1}, {"a": 2}, {"a": 3}]
+    lines = (
+        '[{"a": 1}, {"a": 2, "tags": ["x"], "b": {"raw": [1]}}]',
+        '[{"bn": "n3", "n": "t", "v": 1, "t": 1772359200}, {"n": "t", "v": 2, "t": 1772359260}]',
+        f'{{"a": 3, "samples": {list(range(300))}}}',
+        '{"tags": []}',
+    )
+    path.write_text("\n".join(lines))
+    readings, reader = JsonLinesFile(path), PayloadReader((PayloadRule("#", split=True),))
+    over_mqtt = [one for line in lines[:3] for one in reader.readings("t", line.encode(), 1)]
+    assert [one | {"topic": "t"} for one in readings] == over_mqtt
+    assert len(over_mqtt) == readings.report.published == 5
     assert [str(note) for note in readings.report.notes.values()] == [
-        "a.jsonl:2: lists are left out, as tags here (3 times)"
+        "a.jsonl:3: values are left out: samples is beyond the limits of a publication"
     ]
-    assert [str(trouble) for trouble in readings.report.troubles] == ["a.jsonl:4: no attributes but lists: tags"]
+    assert [str(trouble) for trouble in readings.report.troubles] == ["a.jsonl:4: no attributes"]
+
+
+def test_serial_dates_are_refused_as_times(tmp_path: Path) -> None:
+    path = tmp_path / "a.csv"
+    path.write_text("Time,temp\n46095.41,20\n46095.45,21\n")
+    readings = CsvFile(path)
+    with pytest.raises(ReadingsError, match=r"Time is 46095\.41, which is 2026-03-14 in a spreadsheet"):
+        survey_times(readings, "time")
+    assert str(readings.report.notes["serial"]).startswith("a.csv:2: Time is 46095.41")
+    assert survey_times([{"time": 0}, {"time": 46095.41}], "time").count == 2  # seconds since a start
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
@@ -116,7 +137,7 @@ def test_json_lines_as_windows_saves_them(tmp_path: Path, encoding: str) -> None
     assert list(JsonLinesFile(path)) == [{"ort": "Köln"}, {"ort": "Łódź"}]
 
 
-@pytest.mark.parametrize("text", ['[{"a": 1}, {"a": 2}]', '[\n  {"a": 1}\n]', '{\n  "a": 1\n}'])
+@pytest.mark.parametrize("text", ['[{"a": 1},\n{"a": 2}]', '[\n  {"a": 1}\n]', '{\n  "a": 1\n}'])
 def test_json_that_is_not_in_lines_is_refused_with_a_way(tmp_path: Path, text: str) -> None:
     path = tmp_path / "a.json"
     path.write_text(text)

@@ -17,8 +17,8 @@ export function view() {
   return html`${failureView(payloads)} ${payloads.data ? answerView(payloads.data) : nothing}`;
 }
 
-/** @param {{unread: number, skipped_values: number, samples: any[], missing: string[]}} answer */
-function answerView({ unread, skipped_values, samples, missing }) {
+/** @param {{unread: number, skipped_values: number, samples: any[], incomplete?: any[], missing: string[]}} answer */
+function answerView({ unread, skipped_values, samples, incomplete = [], missing }) {
   return html`
     ${missing.length ? html`<p class="failure">The payloads of ${missing.join(", ")} are missing: no answer.</p>` : nothing}
     ${unread
@@ -26,7 +26,9 @@ function answerView({ unread, skipped_values, samples, missing }) {
           <b>${plural(unread, "MQTT payload")} yielded no attributes.</b>
           Subscribers to their topics received them, but filters, rules and the map saw none of their values.
         </p>`
-      : html`<p class="answer good"><b>None.</b> Every MQTT payload has yielded attributes.</p>`}
+      : html`<p class="answer ${incomplete.length ? "warn" : "good"}">
+          <b>${incomplete.length ? "Parts of some." : "None."}</b> Every MQTT payload has yielded attributes.
+        </p>`}
     ${samples.length
       ? html`<section class="card stack">
           <h2>The latest of each topic</h2>
@@ -37,10 +39,24 @@ function answerView({ unread, skipped_values, samples, missing }) {
           </p>
         </section>`
       : nothing}
+    ${incomplete.length
+      ? html`<section class="card stack">
+          <h2>Read only in part</h2>
+          <ul class="rows">${incomplete.map(incompleteView)}</ul>
+        </section>`
+      : nothing}
     <p class="muted">
       Single values that were skipped because they were broken or beyond a limit: ${count(skipped_values)}.
       Both counts start when a connection point starts.
     </p>`;
+}
+
+/** @param {any} one */
+function incompleteView({ topic, count: times, problem }) {
+  return html`<li>
+    <span class="origin"><b><bdi>${topic}</bdi></b>, ${plural(times, "time")}</span>
+    <span>The latest payload ${problem}.</span>
+  </li>`;
 }
 
 /** @param {any} one */

@@ -522,7 +522,7 @@ class Outbox(SessionQueue):
             self._sieve = None  # every entry that needed the sieve has left the queue
         elif entry is not self._sifted:
             rest = sieve(entry.chunk)
-            if len(rest) < len(entry.chunk):
+            if len(rest) < len(entry.chunk) or rest.payload != entry.chunk.payload:
                 self._leave(entry, rest if len(rest) else None)
             self._sifted = entry
             return len(rest) > 0

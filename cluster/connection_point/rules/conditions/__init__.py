@@ -2,5 +2,6 @@
 
 requests   passes clients' requests about conditions and shared rules to the coordinator
 running    runs the conditions whose durable session is stored here
+endings    ends the active alarms of a condition that was replaced or removed
 audience   decides which matching subscriptions receive a condition's result
 """

@@ -7,6 +7,7 @@ condition.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from cluster.conditions.definition import UNRESTRICTED
@@ -21,6 +22,7 @@ from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Refusal
+from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
@@ -71,6 +73,13 @@ class ConditionEndpoint(ClientEndpoint):
         self.is_closed = True
 
 
+def _note_on(successor: Definition | None) -> str:
+    """Return why the alarms of a condition's earlier version end."""
+    if successor is None:
+        return "the condition was removed"
+    return "the condition has stopped" if successor.is_stopped else "the condition was changed or restarted"
+
+
 class RunningConditions:
     """Starts, feeds and stops the internal clients (runners) that run this connection point's conditions."""
 
@@ -88,7 +97,11 @@ class RunningConditions:
         login: Login,
         validity: Validity,
         turns: Turns,
+        endings: AlarmEndings,
+        may_publish: Callable[[], bool],
     ) -> None:
+        self._endings = endings
+        self._may_publish = may_publish
         self._clock = clock
         self._table = table
         self._out = out
@@ -113,6 +126,10 @@ class RunningConditions:
         self._definitions: dict[str, Definition] = {}
         self._version = 0
         """The version of the list of condition definitions; 0 if the cluster has never had a condition."""
+        self._is_unconfirmed = False
+        """Whether the coordinator has yet to be sent DefinitionsInForce for that version."""
+        self._has_unended = False
+        """Whether the alarms of an obsolete condition wait until this connection point may publish."""
         self._next_connection = FIRST_CONNECTION
         self._looked_ms = 0
 
@@ -127,9 +144,8 @@ class RunningConditions:
             self._public_conditions |= {
                 one.name: one for one in message.definitions if one.kind != "shared" and one.receives == UNRESTRICTED
             }
+            self._is_unconfirmed = True
             self._look()
-            in_force = Send(COORDINATOR_PEER, DefinitionsInForce(message.version))
-            self._journal.then(lambda: self._out.append(in_force))
             return
         definition = self._definitions.get(message.name)
         has_session = self._resident_sessions.find(PUBLISHER_PREFIX + message.name) is not None
@@ -182,9 +198,20 @@ class RunningConditions:
                 self._durable_sessions.end(self._table.sessions[durable.number])
             elif generation_of(durable.instance) <= self._version:
                 self._connect(self._definitions[name], durable.instance)
-        for publisher, instance in self._validity.store.origins(PUBLISHER_PREFIX):
-            if self._is_gone(publisher.removeprefix(PUBLISHER_PREFIX), generation_of(instance)):
-                self._validity.store.remove_all(publisher, instance)
+        self._has_unended = False
+        for origin in self._validity.store.origins(PUBLISHER_PREFIX):
+            name = origin[0].removeprefix(PUBLISHER_PREFIX)
+            if self._is_gone(name, generation_of(origin[1])):
+                note = _note_on(self._definitions.get(name))
+                self._has_unended |= not self._endings.end(origin, note, may_publish=self._may_publish())
+        self._confirm()
+
+    def _confirm(self) -> None:
+        """Report the definitions as in force once the obsolete alarms have ended, which lets their successors start."""
+        if self._is_unconfirmed and not (self._has_unended or self._endings.is_busy):
+            self._is_unconfirmed = False
+            in_force = Send(COORDINATOR_PEER, DefinitionsInForce(self._version))
+            self._journal.then(lambda: self._out.append(in_force))
 
     def _connect(self, definition: Definition, instance: int) -> None:
         if not self._login.takes_durable:
@@ -224,6 +251,8 @@ class RunningConditions:
     # Frames ------------------------------------------------------------------------------------------------------
 
     def step(self) -> None:
+        if self._is_unconfirmed:
+            self._confirm()
         if not self._endpoints:
             return
         for number, endpoint in list(self._endpoints.items()):

@@ -218,6 +218,13 @@ def test_check_shows_what_would_leave():
     assert "not a flat JSON object" in invoke("check", example, "[").output
 
 
+def test_check_shows_each_reading_of_a_split_message(tmp_path):
+    path = tmp_path / "edge.yaml"
+    path.write_text('mqtt: {payloads: [{topic: "#", split: true}]}\n')
+    lines = invoke("check", str(path), '[{"n": 1}, {"n": 2}]', "--topic", "t").stdout.splitlines()
+    assert [json.loads(line)["attributes"]["n"] for line in lines] == [1, 2]
+
+
 @pytest.mark.parametrize(
     ("keys", "error"),
     [

@@ -7,16 +7,19 @@ import json
 import os
 import signal
 
+import aiomqtt
 import pytest
 import yaml
 from click.testing import CliRunner
 
 from actors.cli import main
+from actors.commands.dead_letters import _readable
 from actors.commands.sink import _show
 from actors.edge.broker import single_process_broker
 from actors.sinks.supervisor import running_sinks
 from cluster.config import load_config
 from cluster.errors import ConfigError
+from cluster.wire.content import payload_attributes
 from tests.edge_broker import edge_broker
 from tests.unit.actors.sinks.harness import Receiver, letters, numbered, publish, running
 from tests.waiting import until
@@ -81,6 +84,30 @@ def test_gaps_in_the_stored_past_are_listed_apart_from_drops(tmp_path, capsys):
 
     asyncio.run(scenario())
     assert capsys.readouterr().out.split()[-4:] == ["0", "and", "1", "gap"]
+
+
+def test_cut_and_undecoded_payloads_are_counted_and_logged(tmp_path, capsys, caplog):
+    async def scenario():
+        async with Receiver() as receiver:
+            sinks = {"a": {"filter": "*", "webhook": {"url": receiver.url}}}
+            async with edge_broker(tmp_path, sinks=sinks) as broker, running(broker, "a") as sink:
+                async with aiomqtt.Client("127.0.0.1", broker.mqtt_port) as device:
+                    for payload in (json.dumps({"samples": [1] * 300}), b"\xff\xd8\xff\xe0", "21.7", ""):
+                        await device.publish("t", payload, qos=1)
+                await until(lambda: sink.progress.delivered == 4)
+                _show({"a": sink.report()}, as_json=False)
+
+    asyncio.run(scenario())
+    assert "4 (2 incomplete)" in capsys.readouterr().out
+    assert "sink a: the attributes of a message on 't' are cut at a limit" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("payload", "shown"), [(b"21.70", {"payload": "21.70"}), (b"\xff", {"payload_base64": "/w=="})]
+)
+def test_a_dead_letter_shows_its_payload(payload, shown):
+    line = json.dumps({"attributes": {**payload_attributes(payload, 1, False, 100), "topic": "t"}}).encode()
+    assert json.loads(_readable(line)) == {"attributes": {"topic": "t"}, **shown}
 
 
 def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):

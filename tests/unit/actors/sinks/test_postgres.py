@@ -165,3 +165,11 @@ def test_a_sink_whose_session_has_ended_writes_the_next_session_once(tmp_path, s
 
     asyncio.run(scenario())
     assert stored(store_url) == list(range(8))
+
+
+@pytest.mark.parametrize("columns", [{"n": "int8"}, {"n": "int8", "time": "timestamptz"}])
+def test_a_row_has_the_time_of_the_device_else_of_the_gateway_else_of_its_arrival(store_url, columns):
+    stamps = [{"time": 1_699_999_000, "edge.time": 1_699_999_500.5}, {"edge.time": 1_699_999_500.5}, {}]
+    asyncio.run(write(store_url, [notification(n, n=n, **one) for n, one in enumerate(stamps, 1)], columns=columns))
+    times = [time.timestamp() for (time,) in query(store_url, "SELECT time FROM r ORDER BY n")]
+    assert times == [1_699_999_000, 1_699_999_500.5, 1_700_000_000]

@@ -133,3 +133,27 @@ async def test_a_refused_login_keeps_the_outbox_and_a_refused_reading_is_kept(tm
 def test_unusable_upstream_settings_are_explained(settings, message):
     with pytest.raises(ConfigError, match=message):
         Dialer.to(BrokerSettings(**settings))
+
+
+@conversation
+async def test_a_timer_fires_for_a_quiet_gateway_and_waits_for_one_that_is_cut(tmp_path):
+    async with (
+        edge_broker(tmp_path / "home") as home,
+        edge_broker(tmp_path / "city", folding={"grace_ms": 100}) as city,
+        connect(home.url) as door,
+        connect(city.url) as reader,
+    ):
+        alarms = await reader.subscribe("exists open then when open == true lasting 1s per door")
+        seen = await reader.subscribe("exists open")
+        async with gateway(tmp_path, home, city.url) as first:
+            await first.up.subscribed()
+            await door.publish({"door": "quiet", "open": True})
+            assert [(one.what, one.per) for one in await take(alarms, 1)] == [("entered", "quiet")]
+            await door.publish_many([{"door": "closed", "open": True}, {"door": "open", "open": True}])
+            await take(seen, 3)
+        await door.publish({"door": "closed", "open": False})
+        await reader.publish({"door": "local", "open": True})
+        assert [one.per for one in await take(alarms, 1)] == ["local"], "its timer is the latest of the three"
+        async with gateway(tmp_path, home, city.url):
+            found = await take(alarms, 1)
+        assert [(one.per, round(one.at - one.attributes["edge.time"], 3)) for one in found] == [("open", 1)]

@@ -83,7 +83,7 @@ def test_each_frame_but_hello_is_malformed_before_the_login(edge: Edge) -> None:
         *(frames.Unpublish(1, None, 1), frames.SetAside(1, b"", b""), frames.CheckFit(1, 0), frames.EmitState(1, 0)),
         *(frames.SetContext(1, {}), frames.Define(1, "list"), frames.MoveOver(False), frames.RenewToken("")),
         *(frames.Advertise(0, "true"), frames.Unadvertise(0), frames.InterestHeard(0, 1), frames.RenewLease()),
-        *(frames.AwaitSources(1, 0, 1), frames.ListSources(1, "true"), frames.Compressed(b"")),
+        *(frames.AwaitSources(1, 0, 1), frames.ListSources(1, "true"), frames.Compressed(b""), frames.Progress(0)),
         *FOR_MQTT,
     )
     assert {type(one) for one in others} | {frames.Hello} == set(frames.ClientFrame.__args__)

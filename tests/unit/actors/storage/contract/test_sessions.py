@@ -69,7 +69,8 @@ def random_write(rng, session):
             *[SaveFold(session, small, rng.sample(keys, rng.randrange(2)), records)] * 2,
             journal.RemoveFold(session, small),
             journal.SaveListening(last),
-            *[Append(session, last - rng.randrange(2), last, data)] * 3,
+            journal.SaveBirth(bytes([small]), rng.choice((b"", data))),
+            *[Append(session, last - rng.randrange(2) * (last != ASIDE), last, data)] * 3,  # none spans both ranges
             Discard(session, last % ASIDE),
             journal.DiscardAside(session, last),
             Took(*origin, last),

@@ -1,4 +1,4 @@
-"""Verifies polygon filters, which the compiled index matches only by their bounding boxes."""
+"""Verifies the tests that the compiled index only approximates: polygons, and topic patterns such as `a/+/b/#`."""
 
 from __future__ import annotations
 
@@ -14,38 +14,41 @@ from cluster.language.encoding import decode_normal, encode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import InPolygon, NormalForm
 from cluster.language.polygon import Area, area_of
+from cluster.language.topics import is_topic_test
 
-_MARK = b"POLYGON"
-"""Every encoded normal form with a polygon contains these bytes."""
+_POLYGON, _MATCHES = b"POLYGON", b"\xa7matches"
+"""Every encoded normal form with such a test contains one of these."""
 
-PolygonFilter = tuple[NormalForm, list[Area]]
+ExactFilter = tuple[NormalForm, list[Area]]
 """A filter in normal form, together with its parsed polygons.
 
 Holding the polygons keeps `area_of` from parsing them again.
 """
 
 
-def without_polygons(encoded: bytes) -> tuple[bytes, PolygonFilter | None]:
-    """Remove the polygon tests from an encoded filter.
+def approximated(encoded: bytes) -> tuple[bytes, ExactFilter | None]:
+    """Remove the polygon and `matches` tests from an encoded filter.
 
     Returns the wider filter that remains, and the original against which its matches must be verified. The latter is
-    None if there are no polygons.
+    None if there are no such tests.
 
     Raises:
         CodecError: The normal form is malformed.
     """
-    form = decode_normal(encoded) if _MARK in encoded else ()
-    areas = [area_of(atom.area) for atoms in form for atom in atoms if isinstance(atom, InPolygon)]
-    if not areas:
+    form = decode_normal(encoded) if _POLYGON in encoded or _MATCHES in encoded else ()
+    wider = form and tuple(
+        tuple(atom for atom in atoms if not (isinstance(atom, InPolygon) or is_topic_test(atom))) for atoms in form
+    )
+    if wider == form:
         return encoded, None
-    wider = tuple(tuple(atom for atom in atoms if not isinstance(atom, InPolygon)) for atoms in form)
+    areas = [area_of(atom.area) for atoms in form for atom in atoms if isinstance(atom, InPolygon)]
     return encode_normal(wider if all(wider) else ((),)), (form, areas)
 
 
-def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, PolygonFilter]) -> Hits:
-    """Return the matches without the false positives of polygon filters.
+def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -> Hits:
+    """Return the matches without the false positives of approximated filters.
 
-    `filters` has the exact filter of each subscription that contains a polygon.
+    `filters` has the exact filter of each subscription that is approximated.
     """
     subscriptions = hits.ids().tolist()
     if filters.keys().isdisjoint(subscriptions):

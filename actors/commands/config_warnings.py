@@ -1,0 +1,66 @@
+"""Finds what a valid configuration asks for but can never get, for `config check` and the start of a broker."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+from actors.commands.admin_client import open_admin
+from actors.commands.failures import missing_extra
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.folding.hints import subscription_hints
+from cluster.uplink.privacy.settings import ALL, NONE
+
+if TYPE_CHECKING:
+    from actors.edge.site import Site
+
+SINK_MODULES = {
+    "webhook": ("webhooks", ("aiohttp", "httptools")),
+    "apprise": ("apprise", ("apprise",)),
+    "postgres": ("postgres", ("psycopg",)),
+    "kafka": ("kafka", ("confluent_kafka",)),
+}
+"""The extra that each kind of sink needs, and modules that show whether it is installed."""
+
+
+def config_warnings(site: Site, defined: Collection[str] = ()) -> list[str]:
+    """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
+    return [f"{key}: {warning}" for key, warning in (*_of_filters(site, defined), *_of_extras(site.config))]
+
+
+async def start_warnings(site: Site) -> list[str]:
+    """Return the warnings for a broker that has started, which knows the conditions that were defined earlier."""
+    defined = []
+    if site.config.sinks or site.config.conditions:
+        with contextlib.suppress(KittiwakeError):
+            defined = [one["name"] for one in await open_admin(site.config).conditions()]
+    return config_warnings(site, defined)
+
+
+def _of_filters(site: Site, defined: Collection[str]) -> Iterator[tuple[str, str]]:
+    config, privacy = site.config, site.rules.settings
+    own = {f"sinks.{name}.filter": sink.subscription for name, sink in config.sinks.items()}
+    for name in config.conditions:
+        definition = config.definition(name)
+        own[f"conditions.{name}"] = f"{definition.filter} then {definition.rule}"
+    for key in () if privacy is None else ("readings", "never", "raw"):
+        if getattr(privacy, key) not in (ALL, NONE, None):
+            own[f"privacy.{key}"] = getattr(privacy, key)
+    for key, text in own.items():
+        yield from ((key, hint) for hint in subscription_hints(text, {*config.conditions, *defined}))
+    for text in site.settings.down.filters:  # they select among upstream's conditions, which are not known here
+        yield from (("down", hint) for hint in subscription_hints(text))
+
+
+def _of_extras(config: Config) -> Iterator[tuple[str, str]]:
+    needed = {f"sinks.{name}": SINK_MODULES[sink.kind] for name, sink in config.sinks.items() if sink.enabled}
+    if config.store.url is not None:
+        needed["store.url"] = SINK_MODULES["postgres"]
+    if config.output.path is not None:
+        needed["output.path"] = "web", ("pyarrow",)
+    for key, (extra, modules) in needed.items():
+        if missing := next((module for module in modules if find_spec(module) is None), None):
+            yield key, missing_extra("this", extra, missing)

@@ -1,0 +1,95 @@
+"""Gives an MQTT subscriber the original of a split message (`wire/split.py`) in place of its readings.
+
+All readings of a message are in one run, and therefore in one Deliver message. They are replaced before they are
+queued, so the original is one notification with one packet identifier, and QoS 1 and 2 need no special case.
+
+The readings stay separate for an SDK client, for a user who may not receive all of them, and for a subscription with a
+rule or with `since`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby, islice
+
+import msgspec
+
+from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.records import Session
+from cluster.connection_point.state.table import ClientTable
+from cluster.language import decode_normal, normal_matches
+from cluster.messages import Run
+from cluster.mqtt.subscribing import carried_text
+from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
+from cluster.wire.split import readings_in
+
+_Row = tuple[int, int, bytes, bytes]
+"""One notification: (index of its run, sequence number, column of subscription numbers, publication)."""
+
+
+def is_mqtt_subscriber(table: ClientTable, session: Session) -> bool:
+    """Return whether a session's notifications go to an MQTT client, now or when it returns."""
+    if session.connection is not None:
+        return table.connections[session.connection].is_mqtt
+    # Not `durable.mqtt`, which a migrating session receives only after it has begun to queue.
+    return any(carried_text(one.filter) for one in islice(session.subscription_texts.values(), 1))
+
+
+class SplitMessages:
+    """The split messages of one Deliver message."""
+
+    def __init__(self, runs: Sequence[Run]) -> None:
+        self._runs = runs
+        self._places: dict[tuple[str, int], dict[int, int]] = {}
+        """The index in `runs` of each reading, by publisher instance and sequence number."""
+        for place, run in enumerate(runs):
+            own = self._places.setdefault((run.publisher, run.instance), {})
+            own.update(dict.fromkeys(range(run.first_sequence, run.last_sequence + 1), place))
+        self._permitted: dict[tuple[int, str], bool] = {}
+        """Whether a receive filter admits all readings of a message, by the message's index and the filter."""
+
+    def restored(self, session: Session, chunk: Chunk) -> Chunk:
+        """Return an MQTT subscriber's notifications, with each permitted original in place of its readings."""
+        places = [self._places.get(name[:2], {}) for name in chunk.runs]
+        if not any(places):
+            return chunk
+        hits = cut(chunk.numbers, [4 * count for count in unpack(UINT32, chunk.matches)])
+        payloads = cut(chunk.payload, unpack(UINT32, chunk.lengths))
+        given = zip(unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence), hits, payloads, strict=True)
+        rows: list[_Row] = []
+        for place, group in groupby(given, lambda row: places[row[0]].get(row[1])):
+            readings = list(group)
+            rows += readings if place is None else self._rows_of(session, place, readings)
+        runs, sequences, numbers, publications = zip(*rows, strict=True)
+        return Chunk(
+            chunk.runs,
+            pack(UINT32, runs),
+            pack(UINT64, sequences),
+            pack(UINT32, map(len, publications)),
+            pack(UINT32, [len(one) // 4 for one in numbers]),
+            b"".join(numbers),
+            b"".join(publications),
+        )
+
+    def _rows_of(self, session: Session, place: int, readings: list[_Row]) -> list[_Row]:
+        run, key = self._runs[place], (place, session.permission.receives)
+        if key not in self._permitted:
+            self._permitted[key] = session.permission.admits(run.split)
+        hits = unpack(UINT32, b"".join([row[2] for row in readings]))
+        numbers = sorted(set(hits))
+        if not self._permitted[key] or any(_is_divided(session, one, hits, run) for one in numbers):
+            return readings
+        # Not the message's last sequence number: a migrating session is deduplicated by those that have matched.
+        return [(*readings[-1][:2], pack(UINT32, numbers), run.split)]
+
+
+def _is_divided(session: Session, number: int, hits: list[int], run: Run) -> bool:
+    """Return whether another member of a shared group has got some of the readings that this subscription matches.
+
+    That happens only if the members' permissions or filters differ. The original would repeat those readings.
+    """
+    held = session.subscriptions.held.get(number)
+    if held is None or held.member is None or held.normal_form is None or (count := hits.count(number)) == run.count:
+        return False
+    form = decode_normal(held.normal_form)
+    return count < sum(normal_matches(form, one) for one in readings_in(msgspec.msgpack.decode(run.split)))

@@ -1,0 +1,36 @@
+"""Works out which attributes of a reading share one value of the payload, such as `temp` and `1.temp`."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from cluster.payloads.decoded import Value
+from cluster.payloads.flattening import Collector
+
+
+class Described(NamedTuple):
+    """One reading, with an account of how its attributes were derived."""
+
+    attributes: dict[str, Value]
+    shared: dict[str, set[str]]
+    """For each attribute that is not the only name of its value, the other attributes that reveal the value."""
+    skipped: int
+    """The number of values that did not become attributes."""
+    skips: list[tuple[str, str]]
+    """The name and the reason for the first of them."""
+
+
+def described(attributes: dict[str, Value], collector: Collector) -> Described:
+    """Describe a reading, given the tracing collector that gathered its attributes."""
+    groups = {name: {name} for name in attributes}
+    for path, other_path in collector.copies or ():
+        # A copied object or list shares each of its members. The empty path stands for the whole reading.
+        members = [name for name in attributes if not path or name == path or name.startswith(f"{path}.")]
+        for name in members:
+            other = other_path + name[len(path) :] if path else f"{other_path}.{name}"
+            if other in groups and groups[other] is not groups[name]:
+                merged = groups[name] | groups[other]
+                groups |= dict.fromkeys(merged, merged)
+    whole = {collector.whole} & attributes.keys()
+    shared = {name: (group | whole if name != "topic" else group) - {name} for name, group in groups.items()}
+    return Described(attributes, {name: one for name, one in shared.items() if one}, collector.skipped, collector.skips)

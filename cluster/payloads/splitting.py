@@ -1,0 +1,58 @@
+"""Finds the single readings in a decoded payload, for a payload rule with `split`.
+
+A batch (SenML, line protocol, Ultralight, Sparkplug B) has its readings. Any other list has one reading for each
+element, and several JSON objects in a row count as a list. With a `root`, the list is the one at that path, and the
+rest of the payload is the *envelope* that its readings share.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from cluster.payloads.decoded import Batch, check_readings
+from cluster.payloads.mapping import child
+from cluster.payloads.senml import is_pack, resolve_pack
+
+
+class Parts(NamedTuple):
+    """The readings that share one envelope."""
+
+    envelope: Any
+    """The document without its readings, or None if they are the whole document."""
+    readings: list[Any]
+    skipped: int = 0
+    """The number of lines or values that could not be decoded."""
+    copies: frozenset[tuple[str, str]] = frozenset()
+    """Pairs of names that the format gives to one value."""
+
+
+def parts_of(document: Any, root: tuple[str, ...]) -> list[Parts]:
+    """Return a document's readings in order, grouped by envelope. Raises TooLargeError."""
+    is_list_of_envelopes = bool(root) and type(document) is list and not root[0].isdecimal()
+    documents = document if is_list_of_envelopes else [document]
+    check_readings(len(documents))
+    found, count = [], 0
+    for one in documents:
+        content = one
+        for key in root:
+            content = child(content, key)
+        if type(content) is list and is_pack(content):
+            content = resolve_pack(content)
+        count += len(content.readings) if type(content) is Batch else len(content) if type(content) is list else 1
+        check_readings(count)
+        if type(content) is Batch:
+            found.append(Parts(_without(one, root), content.separate(), content.skipped, content.copies))
+        elif type(content) is list:
+            found.append(Parts(_without(one, root), content))
+        else:
+            found.append(Parts(one if root else None, [content]))
+    return found
+
+
+def _without(node: Any, path: tuple[str, ...]) -> Any:
+    """Return a copy of a document that lacks the value at an existing path."""
+    if not path:
+        return None
+    if type(node) is list:
+        return [(_without(one, path[1:]) or {}) if at == int(path[0]) else one for at, one in enumerate(node)]
+    return node | {path[0]: _without(node[path[0]], path[1:]) or {}}

@@ -1,0 +1,74 @@
+"""Decides when a reading was taken, for rules, sinks, the map, the history and Spark.
+
+A reading's time is the first usable one of:
+
+1. the device's timestamp, in the attribute `time`;
+2. the time at which the first broker accepted it, which a gateway or link has added;
+3. the publication time in the publisher's frame, which only the matched output has;
+4. the time at which this cluster accepted it.
+
+A negative `time_offset` is added to the last three. A rule without `at` uses only the second and the last,
+because its timers must not depend on a device's clock. `spark/jobs/readings.py` has the same definition for Spark.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from cluster.timestamps import EARLIEST, seconds_at
+from cluster.wire.origin import ORIGIN_CLUSTER
+
+TIME: Final = "time"
+TIME_OFFSET: Final = "time_offset"
+"""A device's time that is relative to the present, in seconds, as the reader of a split SenML pack names it."""
+OFFSET_MAX_S: Final = 2**28
+EDGE_TIME: Final = "edge.time"
+ORIGIN_TIME: Final = "origin.time"
+"""Counts only together with ORIGIN_CLUSTER, because applications may use the name too."""
+STAMPS: Final = (TIME_OFFSET, EDGE_TIME, "edge.time_error", ORIGIN_TIME, "origin.instance", "origin.sequence")
+"""The numeric attributes that brokers add, which are no measurements."""
+AHEAD_S: Final = 3_600
+YEAR_1_S: Final = -62_135_596_800
+
+_YEAR_FIRST = re.compile(r"\s*\d{4}")
+
+
+def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float | None:
+    """Return when the first broker accepted a reading, or None unless a gateway or link has forwarded it.
+
+    The result is never after `accepted_s`, when this cluster accepted it. A stamp from an unset clock is ignored.
+    """
+    stamps = attributes.get(EDGE_TIME), attributes.get(ORIGIN_TIME) if ORIGIN_CLUSTER in attributes else None
+    usable = [one for one in stamps if (type(one) is float or type(one) is int) and one >= EARLIEST]
+    return min(accepted_s, *usable) if usable else None
+
+
+def reading_time_s(
+    attributes: Mapping[str, Any],
+    accepted_s: float,
+    published_s: float | None = None,
+    *,
+    name: str = TIME,
+    ahead_s: int = AHEAD_S,
+) -> float:
+    """Return when a reading was taken, in Unix seconds.
+
+    Args:
+        name: The attribute with the device's timestamp.
+        ahead_s: A time that is further ahead of `accepted_s` is ignored as a clock error.
+    """
+    own = attributes.get(name)
+    # A single date such as 02/03/2026 is ambiguous between day and month.
+    if own is not None and (not isinstance(own, str) or _YEAR_FIRST.match(own)):
+        own_s = seconds_at(own)
+        if own_s is not None and YEAR_1_S <= own_s <= accepted_s + ahead_s:
+            return own_s
+    sent_s = first_accepted_s(attributes, accepted_s)
+    if sent_s is None:
+        sent_s = published_s if published_s is not None and published_s <= accepted_s + ahead_s else accepted_s
+    offset_s = attributes.get(TIME_OFFSET)
+    if (type(offset_s) is float or type(offset_s) is int) and -OFFSET_MAX_S < offset_s < 0:
+        return sent_s + offset_s
+    return sent_s

@@ -1,0 +1,42 @@
+"""Decides when an uplink can report that it has delivered everything up to some time.
+
+A rule at the destination asks for that before it fires a timer on forwarded readings (`folding/forwarded.py`). The
+answer waits until the backlog has drained, and until everything sent before it has been acknowledged.
+"""
+
+from __future__ import annotations
+
+from cluster.uplink.ends import Destination, Source
+from cluster.uplink.store import State
+
+BEHIND_US = 2_000_000
+"""A reading that takes this long to reach the uplink is part of a backlog at the source. So may be those of the same
+time after it, and after a login.
+"""
+
+
+class ProgressReporter:
+    """Answers the destination's requests for progress."""
+
+    def __init__(self, source: Source, destination: Destination) -> None:
+        self._source, self._destination = source, destination
+        self._current_at_us = 0
+        """The uptime from which the source is taken to have no backlog."""
+        self._due: tuple[int, int] | None = None
+        """The answer that waits for an acknowledgement: (last sequence number, time)."""
+
+    def observe(self, source_now_us: int, uptime_us: int) -> None:
+        """Check the source before its readings are stored. `source_now_us` is the time on its own clock."""
+        arrivals = self._source.arrivals
+        if not self._source.is_open or (arrivals and arrivals[-1].time_us < source_now_us - BEHIND_US):
+            self._current_at_us = uptime_us + BEHIND_US
+
+    def report(self, state: State, until_us: int, uptime_us: int, *, is_drained: bool) -> None:
+        """Answer if possible. `is_drained` says whether every stored reading up to `until_us` has been numbered."""
+        if not self._destination.wants_progress:
+            self._due = None
+        elif self._due is None and is_drained and not self._source.arrivals and uptime_us >= self._current_at_us:
+            self._due = state.last_sequence, until_us
+        if self._due is not None and state.acknowledged >= self._due[0]:
+            self._destination.report_progress(self._due[1])
+            self._due = None

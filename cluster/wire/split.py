@@ -1,0 +1,127 @@
+"""Encode a *split message*: an MQTT message whose payload rule has `split: true`, with the readings found in it.
+
+Each reading is published as an ordinary publication with its own sequence number. Its content is its own values as
+JSON, so no filter, rule, sink, stored row or uplink needs to know about splitting, and none can reveal one reading
+through another. The original payload is not copied into the readings, which would make the cost quadratic. It travels
+once, in a split message:
+
+    ""            the readings, one JSON object per line
+    "\\0content"   the original content (`content.py`)
+    "topic"       the topic of all readings
+
+A split message stands for all its readings wherever an MQTT message is one unit: in the MQTT connection's Publish
+frame, as a will, as a retained message, and in an MQTT subscriber's queue. It is retained under the sequence number
+of its last reading. No client can forge one, because the matchers and the store reject an attribute without a name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from cluster.wire.content import CONTINUED, Content, content_attributes, payload_attributes, take_content
+
+READINGS: Final = ""
+"""The attribute that holds the readings. A line is empty if its reading is withheld."""
+
+_TOPIC: Final = "topic"
+_MAP_16, _EMPTY_NAME, _TEXT_32 = b"\xde", b"\xa0", b"\xdb"
+_SIGNATURE: Final = _MAP_16 + _EMPTY_NAME
+_LINES_AT: Final = 9
+_READING_OVERHEAD_BYTES: Final = 32
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
+_to_json = msgspec.json.Encoder().encode
+_from_json = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+def reading_payload(reading: Mapping[str, Any]) -> bytes:
+    """Return the payload of one reading: its attributes without the topic, as JSON."""
+    values = dict(reading)
+    values.pop(_TOPIC, None)
+    return _to_json(values)
+
+
+def is_reading_payload(payload: bytes, attributes: Mapping[str, Any]) -> bool:
+    """Return whether a payload is exactly the `reading_payload` of some of these attributes."""
+    try:
+        return payload == _to_json({name: attributes[name] for name in _from_json(payload)})
+    except (KeyError, ValueError, RecursionError):
+        return False
+
+
+def split_message(
+    content: Content, topic: str, readings: Iterable[Mapping[str, Any]], string_bytes: int, limit_bytes: int
+) -> bytes | None:
+    """Encode a message with its readings. Return None if their publications would exceed `limit_bytes` in total."""
+    properties = content_attributes(msgspec.structs.replace(content, payload=b""), string_bytes)
+    shared_bytes = len(_encode(properties)) + len(topic.encode()) + _READING_OVERHEAD_BYTES
+    lines = []
+    for reading in readings:
+        lines.append(line := reading_payload(reading))
+        limit_bytes -= shared_bytes + 2 * len(line)  # a reading has its values as attributes and as its payload
+        if limit_bytes < 0:
+            return None
+    return _packed(b"\n".join(lines), content_attributes(content, string_bytes) | {_TOPIC: topic})
+
+
+def _packed(lines: bytes, others: dict[str, str]) -> bytes:
+    """Write the headers in their long forms, so that `is_split` and `reading_count` need not decode anything."""
+    head = _MAP_16 + (1 + len(others)).to_bytes(2) + _EMPTY_NAME + _TEXT_32 + len(lines).to_bytes(4)
+    return b"".join([head, lines, *(_encode(text) for pair in others.items() for text in pair)])
+
+
+def is_split(publication: bytes) -> bool:
+    """Return whether an encoded publication that the broker has built or accepted is a split message."""
+    return publication[:4:3] == _SIGNATURE
+
+
+def reading_count(message: bytes) -> int:
+    """Return the number of sequence numbers that a split message takes."""
+    return 1 + message.count(b"\n", _LINES_AT, _LINES_AT + int.from_bytes(message[_LINES_AT - 4 : _LINES_AT]))
+
+
+def readings_in(attributes: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the attributes of each reading of a decoded split message. Any other publication is one reading."""
+    if READINGS not in attributes:
+        return [attributes]
+    return [{**_from_json(line), _TOPIC: attributes[_TOPIC]} for line in attributes[READINGS].split("\n") if line]
+
+
+def parts_of(attributes: Mapping[str, Any]) -> tuple[Content, list[str]]:
+    """Return a decoded split message's original content and the JSON of each reading."""
+    content = take_content(dict(attributes))
+    assert content is not None, "a split message without a content"
+    return content, attributes[READINGS].split("\n")
+
+
+def reading_content(original: Content, payload: bytes) -> Content:
+    """Return the content of one reading, which has the QoS, retain flag and properties of its message."""
+    return msgspec.structs.replace(original, payload=payload, content_type=original.content_type and "application/json")
+
+
+def publications_of(message: bytes, string_bytes: int) -> list[bytes]:
+    """Encode each reading of a split message as a publication."""
+    attributes = _decode(message)
+    (original, lines), topic = parts_of(attributes), attributes[_TOPIC]
+    payloads = [line.encode() for line in lines]
+    if original.has_properties:
+        carried = [content_attributes(reading_content(original, one), string_bytes) for one in payloads]
+    else:
+        carried = [payload_attributes(one, original.qos, original.retain, string_bytes) for one in payloads]
+    return [_encode({**own, **_from_json(one), _TOPIC: topic}) for own, one in zip(carried, payloads, strict=True)]
+
+
+def narrowed(message: bytes, admits: Callable[[bytes], bool]) -> bytes:
+    """Remove the original payload and the readings that `admits` rejects. Return no bytes if no reading is left."""
+    attributes = _decode(message)
+    (original, lines), topic = parts_of(attributes), attributes[_TOPIC]
+    kept = [line if line and admits(_encode({**_from_json(line), _TOPIC: topic})) else "" for line in lines]
+    if not any(kept):
+        return b""
+    # The empty continuation keeps the fast encoder from sending this as an empty message.
+    carried = content_attributes(msgspec.structs.replace(original, payload=b""), 1 << 32) | {CONTINUED: ""}
+    return _packed("\n".join(kept).encode(), carried | {_TOPIC: topic})

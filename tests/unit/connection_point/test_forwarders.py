@@ -1,0 +1,24 @@
+"""A rule's timer learns of a forwarder's progress from another connection point."""
+
+from __future__ import annotations
+
+import time
+
+from cluster.config import config_from
+from cluster.testing import LocalCluster
+from tests.unit.conversation import conversation
+from tests.waiting import take
+
+
+@conversation
+async def test_a_connected_publisher_that_cannot_be_asked_holds_no_timer():
+    async with (
+        LocalCluster(connection_points=2, config=config_from({"folding": {"grace_ms": 100}})) as cluster,
+        cluster.connect("reader") as reader,
+        cluster.connect("a") as a,
+        cluster.connect("b") as b,
+    ):
+        alarms, taken = await reader.subscribe("exists x then when x > 8 lasting 10s per k"), int(time.time()) - 60
+        for key, gateway in enumerate((a, b)):
+            await gateway.publish({"k": key, "x": 9, "edge.time": taken})
+        assert sorted((one.per, one.at) for one in await take(alarms, 2)) == [(0, taken + 10), (1, taken + 10)]

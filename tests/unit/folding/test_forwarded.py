@@ -1,0 +1,161 @@
+"""Rules without `at` on the readings that a gateway or link delivers late."""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+import pytest
+
+from cluster.folding.fold import Fold
+from cluster.folding.query_parser import parse_query
+from cluster.folding.records import FoldRecorder
+from cluster.folding.rows import FoldBudget
+from tests.unit.folding.replay import GRACE, SECOND, arrival_of
+
+START = 1_800_000_000
+WARM = "when x > 8 lasting 10s per k"
+
+
+class Run:
+    """A rule that is restored from its records, and from its migrated state, after each input."""
+
+    def __init__(self, rule):
+        self.fold = Fold(parse_query(rule), START * SECOND)
+        self.recorder, self.disk = FoldRecorder(self.fold), {}
+        self.results, self.sequences = [], itertools.count(1)
+
+    def _keep(self, results):
+        self.results += results
+        removed, written = self.recorder.take()
+        self.disk = {at: one for at, one in self.disk.items() if at[0] not in removed} | {
+            one[:2]: one for one in written
+        }
+        moved, self.fold = Fold(self.fold.query, 0), Fold(self.fold.query, 0)
+        self.recorder = FoldRecorder(self.fold)
+        self.recorder.read(sorted(self.disk.values()))
+        moved.restore(self.fold.encoded())
+        assert moved.encoded() == self.fold.encoded()
+        return [(one.what, one.at_us / SECOND - START) for one in results]
+
+    def wait(self, until):
+        return self._keep(self.fold.advance(round((START + until) * SECOND) - GRACE))
+
+    def take(self, arrived, taken=None, **attributes):
+        """Let a reading arrive, from the gateway `g` if it was `taken` there."""
+        attributes = {"k": "a"} | ({} if taken is None else {"edge.time": START + taken, "publisher": "g"}) | attributes
+        before, arrival = self.wait(arrived), arrival_of(next(self.sequences), START + arrived, attributes)
+        return before + self._keep(self.fold.take(arrival, attributes, arrival.time_us))
+
+    def confirm(self, until):
+        self.results += self.fold.advance(0)  # a restored rule finds its waiting timers again
+        return self._keep(self.fold.confirm("g", (START + until) * SECOND))
+
+    def pause(self, begin, end):
+        self.fold.pause((START + begin) * SECOND, (START + end) * SECOND)
+        self.recorder.drop_steps()
+        self._keep([])
+
+
+def test_a_backlog_raises_the_alarm_at_its_own_times():
+    run = Run(WARM)
+    found = [one for taken in range(26) for one in run.take(100, taken, x=12 if taken < 24 else 4)]
+    assert found == [("entered", 10), ("left", 24)]
+    assert not run.fold.timelines
+
+
+def test_the_origin_time_counts_only_after_a_link():
+    for origin, expected in (({"origin.cluster": "c"}, [("entered", 10)]), ({}, [])):
+        run = Run(WARM)
+        run.take(100, x=12, **origin, **{"origin.time": float(START)})
+        assert run.take(100, x=12, **origin, **{"origin.time": START + 11.0}) == expected
+
+
+def test_a_cut_is_silence_but_raises_no_alarm_and_holds_no_other_key():
+    run = Run("when x > 8 lasting 10s silent 30s per k")
+    run.take(0, 0, x=12)
+    run.take(1, k="b", x=12)
+    assert run.wait(100) == [("entered", 11), ("silent", 30), ("silent", 31)]
+    assert run.take(100, 5, x=4) == [("back", 30)]
+    assert run.wait(110) == []
+    assert run.take(110, 20, x=12) == []
+    assert run.take(110, 31, x=12) == [("entered", 30)]
+
+
+def test_a_quiet_key_waits_for_its_gateway():
+    run = Run(WARM)
+    run.take(0, 0, x=12)
+    assert run.wait(20) + run.confirm(9) == []
+    run.fold.advance(0)
+    assert list(run.fold.awaited) == ["g"]
+    assert "until 'g' has delivered" in run.fold.describe(next(iter(run.fold.rows)), (START + 20) * SECOND)
+    assert run.confirm(18) == [("entered", 10)]
+
+
+@pytest.mark.parametrize("rule", [WARM, "when x > 8 and count(x, 1m) < 9 lasting 10s per k"])
+def test_an_outage_of_this_broker_does_not_stop_the_time_of_the_gateway(rule):
+    run = Run(rule)
+    run.take(0, 0, x=12)
+    run.pause(1, 500)
+    assert run.take(501, 11, x=4) == [("entered", 10), ("left", 11)]
+    run.take(501, 20, x=12)
+    assert run.wait(504) + run.confirm(502) == [("entered", 30)]
+
+
+def test_a_key_of_several_publishers_waits_for_none():
+    run = Run("show count() as n every 10s")
+    run.take(1, x=1)
+    run.take(2, 2, x=1)
+    assert run.wait(13) == [("report", 10)]
+
+
+def test_the_results_of_a_condition_count_at_their_arrival():
+    run = Run(WARM)
+    run.take(100, 0, x=12, condition_scope="all")
+    assert run.wait(200) == [("entered", 110)]
+
+
+def test_a_retired_key_releases_its_memory():
+    budget = FoldBudget(10, 1 << 20)
+    fold, attributes = Fold(parse_query(WARM), START * SECOND, budget=budget), {"k": "a", "x": 9, "edge.time": START}
+    size = budget.size
+    fold.take(arrival_of(1, START, attributes), attributes, START * SECOND)
+    fold.advance((START + 20) * SECOND)
+    fold.retire({"k": "a"}, (START + 20) * SECOND)
+    assert (budget.size, list(fold.awaited)) == (size, [])
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        "when x > 4 lasting 5s ended_for 3s per k",
+        "when x > 4 lasting 5s per k ordered",
+        "when mean(x, 8s) > 4 lasting 2s silent 9s per k",
+        "when count(x, 6s) < 2 per k",
+        "show sum(x) within 20s every 10s per k",
+        "at_most 2 within 10s per k",
+        "top 1 by x desc within 10s per k",
+        "only x > mean(x, 7s) per k",
+    ],
+)
+def test_any_cuts_give_the_results_of_live_delivery(rule):
+    def summary(run):
+        kept = [one for one in run.results if one.what not in ("silent", "back")]
+        return sorted((one.key, one.at_us, one.what, one.since_us, str(one.values)) for one in kept)
+
+    for seed in range(5):
+        rng, live, late = random.Random(seed), Run(rule), Run(rule)
+        taken = arrived = 0
+        for _ in range(40):
+            taken += rng.choice([0.25, 1, 2.5, 7])
+            attributes = {"k": rng.choice("ab"), "x": rng.randrange(10)}
+            if arrived < taken and rng.random() < 0.5:
+                late.wait(taken)
+                late.confirm(int(taken) - 2)
+            arrived = max(arrived, taken + rng.choice([0, 0, 0, 0, 30])) + rng.choice([0, 0.125])
+            live.take(taken, **attributes)
+            late.take(arrived, taken, **attributes)
+        for run in (live, late):
+            run.wait(1002)
+            run.confirm(1000)
+        assert summary(late) == summary(live) != []

@@ -1,0 +1,166 @@
+"""Tests of `split`, and of what the reader reports about values that filters cannot see."""
+
+import json
+import random
+
+import cbor2
+import pytest
+
+from cluster.client.core.attributes import AttributePacker
+from cluster.payloads import unread
+from cluster.payloads.decoded import CUT, READINGS_MAX, TooManyReadingsError
+from cluster.payloads.devices import DeviceTable
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
+from tests.unit.payloads.samples import metric, read, sparkplug
+
+AT = 1_772_359_200
+TWO = [{"id": "a", "t": 90, "time": AT}, {"id": "b", "t": 20, "time": AT + 1}]
+
+
+def encoded(payload):
+    return payload if type(payload) is bytes else (payload if type(payload) is str else json.dumps(payload)).encode()
+
+
+def splitting(**rule):
+    return PayloadReader((PayloadRule(**{"topic": "#", "split": True, **rule}),))
+
+
+def split(payload, **rule):
+    reader = splitting(**rule)
+    found = reader.readings("t", encoded(payload))
+    assert found == reader.readings_again("t", encoded(payload), None, "", {})
+    assert {one.pop("topic") for one in found} == {"t"}
+    return found
+
+
+@pytest.mark.parametrize(
+    ("payload", "expected"),
+    [
+        (TWO, TWO),
+        (cbor2.dumps(TWO), TWO),
+        ("\n".join(map(json.dumps, TWO)), TWO),
+        ("".join(map(json.dumps, TWO)), TWO),
+        (f"m,id=a t=90i {AT}\nm,id=b t=20i {AT + 1}", [one | {"measurement": "m"} for one in TWO]),
+        ("t|1#t|2", [{"t": 1}, {"t": 2}]),
+        ([{"a": {"b": [1]}, "topic": "x"}, 5], [{"a.b.0": 1}, {"value": 5}]),
+        (
+            [{"bn": "a:", "bt": AT, "n": "t", "v": 1}, {"n": "h", "v": 2}, {"bn": "b:", "n": "t", "v": 3, "t": 5}],
+            [{"device": "a", "t": 1, "h": 2, "time": AT}, {"device": "b", "t": 3, "time": AT + 5}],
+        ),
+        (
+            [{"n": "t", "v": 1, "t": -30}, {"n": "t", "v": 2}, {"n": "t", "v": 3}],
+            [{"t": 1, "time_offset": -30}, {"t": 2}, {"t": 3}],
+        ),
+        ({"t": 1, "list": [2]}, [{"t": 1, "list.0": 2}]),
+        ("21.70", [{"value": 21.7}]),
+        *((nothing, [{}]) for nothing in (b"", b"[]", b"[{}]", b"null", b"\xff\xd8\xff\xe0")),
+    ],
+)
+def test_each_reading_has_its_own_attributes(payload, expected):
+    assert split(payload) == expected
+
+
+def test_readings_share_the_envelope_but_keep_their_own_time_and_device():
+    rule = PayloadRule("log/{site}", root="data", attributes={"logger": "id", "time": "ts"}, split=True)
+    reader = PayloadReader((rule,), devices=DeviceTable("probe", {"a": {"room": 1}, "b": {"room": 2}}))
+    payload = encoded({"id": "x", "ts": AT + 9, "data": [{"probe": "a", "ts": AT}, {"probe": "b"}]})
+    common = {"logger": "x", "site": "s", "topic": "log/s"}
+    assert reader.readings("log/s", payload) == [
+        {"probe": "a", "room": 1, "ts": AT, "time": AT, **common},
+        {"probe": "b", "room": 2, "ts": AT + 9, "time": AT + 9, **common},
+    ]
+
+
+def test_a_preset_does_not_show_one_reading_the_others():
+    event = {"time": "2026-03-01T11:00:00Z", "fCnt": 7, "object": {"log": TWO}}
+    first, _ = split(event, preset="chirpstack", root="object.log")
+    assert first == TWO[0] | {"fCnt": 7}
+
+
+def test_a_broken_line_costs_only_its_own_reading():
+    reader = splitting()
+    assert [one["t"] for one in reader.readings("t", b'{"t":1}\n{"t":\n{"t":3}\n{"t":4')] == [1, 3]
+    assert reader.losses.skipped == 2
+
+
+@pytest.mark.parametrize(
+    ("payload", "rule", "reason"),
+    [
+        ([{"t": 1}] * (READINGS_MAX + 1), {}, "more than 1,000 readings"),
+        ("m t=1\n" * (READINGS_MAX + 1), {}, "more than 1,000 readings"),
+        ("m t=1\n" * 50_000, {}, "larger than 256 KiB"),
+        ({"id": "x" * 60_000, "d": [1] * 100}, {"root": "d", "attributes": {"id": "id"}}, "more than 4 MiB"),
+    ],
+    ids=["list", "lines", "large", "repeated envelope"],
+)
+def test_a_message_beyond_the_limits_is_refused(payload, rule, reason):
+    reader = splitting(**rule)
+    with pytest.raises(TooManyReadingsError, match=reason):
+        reader.readings("t", encoded(payload))
+    assert reader.losses.unread == 1
+    assert len(split([{"t": 1}] * READINGS_MAX)) == READINGS_MAX
+
+
+@pytest.mark.parametrize("rule", [{}, {"root": "d"}, {"root": "0.d", "numbers": True}, {"preset": "chirpstack"}])
+def test_damaged_payloads_give_valid_readings(rule):
+    rng, reader = random.Random(1), splitting(**rule)
+    documents = [TWO, {"d": TWO, "object": TWO}, [{"d": [1, [2], None]}], [{"bn": "a", "n": "t", "v": 1, "t": -1}] * 2]
+    samples = [*map(encoded, documents), *map(cbor2.dumps, documents), b'{"d":[1]}\n{"d":2}', b"m t=1\nm,a=b t=2 5"]
+    samples.append(sparkplug(metric(name="t", int=1, historical=True, at=5), metric(alias=1, int=2)))
+    for _ in range(1000):
+        payload = bytearray(rng.choice(samples))
+        for _ in range(rng.randrange(3)):
+            payload[rng.randrange(len(payload))] = rng.choice((rng.randrange(256), *b'"0 \n'))
+        topic = rng.choice(("t", "spBv1.0/g/NDATA/n"))
+        found = reader.readings(topic, bytes(payload))
+        assert found == [one.attributes for one in reader.describe(topic, bytes(payload))]
+        assert all(map(AttributePacker().pack, found))
+
+
+def test_several_readings_without_split_are_reported_once_per_topic(monkeypatch):
+    monkeypatch.setattr(unread, "TOPICS_LOGGED", 2)
+    reader = PayloadReader()
+    for topic in "aabc":
+        assert [one["t"] for one in reader.readings(topic, encoded(TWO))] == [20]
+    first, last = reader.losses.take_notices()
+    assert first.startswith("topic 'a': a payload has 2 readings")
+    assert "`split: true`" in first
+    assert "further topics" in last
+    assert [one["count"] for one in reader.losses.report()["incomplete"]] == [1, 1, 2]
+
+
+def test_a_cut_list_is_marked_counted_and_logged():
+    reader = PayloadReader()
+    found = reader.attributes("t", encoded({"id": 1, "samples": list(range(300))}))
+    assert len(found) == 256
+    assert found[CUT] == reader.losses.skipped == 300 - sum(name.startswith("samples.") for name in found)
+    assert "'samples' is beyond the limits" in reader.losses.take_notices()[0]
+    assert CUT not in read('{"t": 1, "h": nan}')
+
+
+@pytest.mark.parametrize(
+    ("payload", "rule", "name", "others"),
+    [
+        (TWO, {}, "t", {"1.t"}),
+        ("t|1#t|2", {}, "t", {"1.t", "value"}),
+        ("temp value=1", {"format": "influx"}, "temp", {"value"}),
+        ([{"n": "y", "u": "lat", "v": 40.1}], {"split": True}, "lat", {"y"}),
+        ({"m": [{"name": "t", "value": "1.5"}]}, {}, "m.t", {"m.0.value"}),
+        ({"d": {"a": 1}, "gps": {"lat": 1, "lon": 2}}, {"root": "d"}, "lon", {"gps.lon"}),
+        ({"object": {"latitude": "40.5"}}, {"preset": "chirpstack"}, "lat", {"latitude", "object.latitude"}),
+        ({"a": 1, "b": 1}, {}, "a", None),
+    ],
+)
+def test_names_that_share_a_value(payload, rule, name, others):
+    (one,) = PayloadReader((PayloadRule("#", **rule),)).describe("t", encoded(payload))
+    assert one.shared.get(name) == others
+
+
+def test_the_description_names_skipped_values():
+    (one,) = PayloadReader().describe("t", b'{"t": 1, "h": nan}')
+    assert (one.skipped, one.skips) == (1, [("h", "broken or binary")])
+
+
+def test_zigbee2mqtt_actions_are_no_stations():
+    assert "station" not in read("single", "zigbee2mqtt/button/action", preset="zigbee2mqtt")
