@@ -4,13 +4,15 @@ A client gets one copy of each publication, with the identifiers and the highest
 several copies, Home Assistant and Node-RED would act several times. A shared subscription gets its own copy, and so
 does a subscription with a `where/FILTER/` prefix, because its topic differs.
 
-A split message is sent as its original. If a changed permission has removed that, its remaining readings are sent.
+A split message is sent as its original. If a changed permission has removed that, its remaining readings are sent. A
+delivery that began under the former permission keeps its packets, so that the client recognises the retransmission.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -138,16 +140,9 @@ class Delivering:
         if topic.startswith(BROKER_TOPICS) and is_reserved(topic):
             return {}  # an SDK client must not impersonate the broker
         find = self._subscribing.find
-        if READINGS in attributes and not content.payload:
-            packets: dict[str, PublishPacket] = {}
-            for place, line in enumerate(attributes[READINGS].split("\n")):
-                if line:
-                    reading = msgspec.json.decode(line) | {"topic": topic}
-                    own = tuple(one for one in numbers if (held := find(one)) and evaluate(held.asked.filter, reading))
-                    part = reading_content(content, line.encode())
-                    copies = self._packets_of(publisher, time_us, topic, part, own, mark, position)
-                    packets |= {f"{name}\0{place}": packet for name, packet in copies.items()}
-            return packets
+        if READINGS in attributes and (not content.payload or self._exchanges.resumes(position)):
+            packets_of = partial(self._packets_of, publisher, time_us, topic, mark=mark, position=position)
+            return self._split_packets(attributes[READINGS], topic, content, numbers, position, packets_of)
         if facts is not None and (first := find(numbers[0])) is not None:
             # A shared rule publishes its results under its own name, which is not the topic of any reading.
             is_unknown = publisher.startswith(_SHARED_RULE) and not is_topic(attributes.get("topic"))
@@ -155,6 +150,36 @@ class Delivering:
             topic = result_topic(facts, first.asked.topic_filter, of_reading)
             content = result_content(facts, attributes, content)
         return self._packets_of(publisher, time_us, topic, content, numbers, mark, position)
+
+    def _split_packets(
+        self,
+        lines: str,
+        topic: str,
+        original: Content,
+        numbers: tuple[int, ...],
+        position: int,
+        packets_of: Callable[[Content, tuple[int, ...]], dict[str, PublishPacket]],
+    ) -> dict[str, PublishPacket]:
+        """Return the packets of a split message that has lost its original, or whose delivery has begun."""
+        find, has_begun = self._subscribing.find, partial(self._exchanges.has_begun, position)
+        singles: dict[str, dict[str, PublishPacket]] = {}
+        for place, line in enumerate(lines.split("\n")):
+            if line:
+                reading = msgspec.json.decode(line) | {"topic": topic}
+                own = tuple(one for one in numbers if (held := find(one)) and evaluate(held.asked.filter, reading))
+                for name, packet in packets_of(reading_content(original, line.encode()), own).items():
+                    singles.setdefault(name, {})[f"{name}\0{place}"] = packet
+        packets = packets_of(original, numbers) if original.payload else {}
+        for name, readings in singles.items():
+            if not has_begun(name) and (not original.payload or any(map(has_begun, readings))):
+                packets.pop(name, None)
+                packets |= readings
+            elif not original.payload:
+                # The client may or may not have the original. One packet under the same identifier is right either way.
+                first, *others = payloads = [one.payload for one in readings.values()]
+                payload = b"[%s]" % b",".join(payloads) if others else first
+                packets[name] = msgspec.structs.replace(next(iter(readings.values())), payload=payload)
+        return packets
 
     def _packets_of(
         self,

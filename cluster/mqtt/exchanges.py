@@ -130,6 +130,10 @@ class Exchanges:
         self._end_earlier(earlier, notification)
         self._send_waiting()
 
+    def resumes(self, position: int) -> bool:
+        """Return whether any PUBLISH of a notification was already sent on an earlier connection."""
+        return position in self._earlier
+
     def has_begun(self, position: int, name: str) -> bool:
         """Return whether a PUBLISH was already sent on an earlier connection.
 

@@ -34,7 +34,7 @@ from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
-from cluster.payloads.decoded import TooManyReadingsError
+from cluster.payloads.decoded import TooManyReadingsError, Value
 from cluster.wire.content import Content, content_attributes, payload_attributes
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
@@ -168,7 +168,10 @@ class MqttPublishing:
                 self._refuse(packet, error.reason, (Reason.QUOTA_EXCEEDED, error.reason))
                 return True
             count = reading_count(data) if is_split(data) else 1
-        if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet, count)):
+        if qos == 2 and (receipts := self.receipts) is not None and (earlier := receipts.find(packet)) is not None:
+            if count > earlier.readings:  # the further readings would take the next message's sequence numbers
+                self._log("retransmission not split", packet.topic, "it was accepted under an earlier payload rule")
+                data = publication_of(packet, self._settings, self._payloads, may_split=False)
             self._repeat(packet, data, earlier, receipts)
             return True
         # The last publication may overshoot the byte window. So the connection point can see when the client is out of
@@ -444,7 +447,9 @@ class MqttPublishing:
         return [PublishAgain(0, DetachedPublication(instance, self._next, data, *_validity(packet)))]
 
 
-def publication_of(packet: PublishPacket, settings: MqttSettings, payloads: PayloadReader) -> bytes:
+def publication_of(
+    packet: PublishPacket, settings: MqttSettings, payloads: PayloadReader, *, may_split: bool = True
+) -> bytes:
     """Encode a message as a publication. The payload's attributes are omitted if they make it too large.
 
     A message with several readings becomes a split message if its payload rule has `split`.
@@ -458,14 +463,14 @@ def publication_of(packet: PublishPacket, settings: MqttSettings, payloads: Payl
     else:
         carried = content_attributes(_content(packet), settings.string_bytes)
     if len(carried) < settings.attributes:
-        readings = payloads.readings(packet.topic, packet.payload, len(carried), packet.properties.content_type)
-        if len(readings) > 1:
-            limit = settings.publication_bytes
-            if message := split_message(_content(packet), packet.topic, readings, settings.string_bytes, limit):
-                return message
-            payloads.record_too_large(packet.topic, packet.payload)
-            raise TooManyReadingsError(f"its {len(readings)} readings take more than {limit:,} bytes; send fewer")
-        data = _encode(carried | readings[0])
+        topic, content_type = packet.topic, packet.properties.content_type
+        if may_split and payloads.meaning(topic).split:
+            attributes, *others = readings = payloads.readings(topic, packet.payload, len(carried), content_type)
+            if others:
+                return _split_message_of(packet, readings, settings, payloads)
+        else:
+            attributes = payloads.attributes(topic, packet.payload, len(carried), content_type)
+        data = _encode(carried | attributes)
         if len(data) <= settings.publication_bytes:
             return data
         payloads.record_too_large(packet.topic, packet.payload)
@@ -473,6 +478,16 @@ def publication_of(packet: PublishPacket, settings: MqttSettings, payloads: Payl
         if len(data) <= settings.publication_bytes:
             return data
     raise ViolationError(Reason.PACKET_TOO_LARGE, f"a payload of {len(packet.payload)} bytes with its properties")
+
+
+def _split_message_of(
+    packet: PublishPacket, readings: list[dict[str, Value]], settings: MqttSettings, payloads: PayloadReader
+) -> bytes:
+    limit = settings.publication_bytes
+    if message := split_message(_content(packet), packet.topic, readings, settings.string_bytes, limit):
+        return message
+    payloads.record_too_large(packet.topic, packet.payload)
+    raise TooManyReadingsError(f"its {len(readings)} readings take more than {limit:,} bytes; send fewer")
 
 
 def _merged(batch: list[Publish]) -> Publish:

@@ -38,14 +38,13 @@ class Receipts:
         self._retained: set[int] = set()
         """Packet identifiers of retained messages whose acknowledgement is still to be stored."""
 
-    def find(self, packet: PublishPacket, readings: int) -> ReceivedMessage | None:
+    def find(self, packet: PublishPacket) -> ReceivedMessage | None:
         """Return the record of a retransmitted message, or None if the message is new.
 
-        The checksum is compared because a restarted device may reuse an identifier for a different message. It covers
-        the number of readings: under changed payload rules, they could take the next message's sequence numbers.
+        The checksum is compared because a restarted device may reuse an identifier for a different message.
         """
         earlier = self._received.get(packet.packet_id)
-        return earlier if earlier is not None and earlier.checksum == _checksum(packet, readings) else None
+        return earlier if earlier is not None and earlier.checksum == _checksum(packet) else None
 
     def add(self, packet: PublishPacket, sequence: int, readings: int) -> None:
         """Store the packet identifier of a new QoS 2 message. The connection point delays further publications until it
@@ -53,7 +52,7 @@ class Receipts:
         """
         if len(self._received) >= STORED:
             self.remove(next(iter(self._received)))
-        received = ReceivedMessage(self._instance, sequence, _checksum(packet, readings))
+        received = ReceivedMessage(self._instance, sequence, _checksum(packet), readings=readings)
         self._received[packet.packet_id] = received
         self._link.to_broker.append(KeepIdentifiers(0, received={packet.packet_id: received}))
 
@@ -94,5 +93,5 @@ class Receipts:
             self._link.write(PubcompPacket(self._releasing.pop(request)))
 
 
-def _checksum(packet: PublishPacket, readings: int) -> int:
-    return crc32(packet.payload, crc32(packet.topic.encode(), readings - 1))
+def _checksum(packet: PublishPacket) -> int:
+    return crc32(packet.payload, crc32(packet.topic.encode()))

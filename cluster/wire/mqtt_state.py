@@ -25,6 +25,8 @@ class ReceivedMessage(msgspec.Struct, frozen=True, array_like=True, omit_default
     """A checksum of the topic and payload."""
     is_acknowledged: bool = False
     """Whether the cluster has acknowledged the publication. Recorded only for retained messages."""
+    readings: int = 1
+    """How many sequence numbers the message has taken (`split.py`)."""
 
 
 class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -76,7 +76,10 @@ class SplitLedger(Ledger):
         parts, got = parts_in(delivery.payload), json.loads(delivery.payload)
         self.parts.setdefault(name, Counter()).update((message.number, part) for part in parts)
         versions = [one for one in filter(None, self._splits(message)) if one[0]["topic"] == delivery.topic]
-        if len(parts) > 1:
+        if len(parts) > 1 and is_narrowed(delivery.payload):
+            readings = [one | {"topic": delivery.topic} for one in got]
+            versions = [one for one in versions if [one[part] for part in parts] == readings]
+        elif len(parts) > 1:
             is_original = got["log"] == message.readings if type(got) is dict else delivery.payload == message.payload
             require(is_original and delivery.attributes is None, f"safety: {name} gets {delivery} of {message}")
         else:
@@ -102,6 +105,11 @@ class SplitLedger(Ledger):
             and (message.number, part) not in self.parts.get(name, ())
             and self.is_admitted(message, part, login, since)
         ]
+
+
+def is_narrowed(payload):
+    """Return whether a payload is the list of readings that replaces an original during a handshake."""
+    return payload.startswith(b'[{"id":"')  # the devices write a space after the colon
 
 
 def parts_in(payload):
@@ -157,9 +165,7 @@ class SplitSubscriber(Subscriber):
             is_due = all(ledger.is_admitted(message, one, self.login, since) for one in range(len(message.readings)))
             require(not is_due, f"{text} in place of the original")
             require(self._only_part in (None, parts[0]), f"{text}, which it has not asked for")
-        # A role that changes during a handshake replaces the original, which may have arrived, by its readings.
-        has_one_role = len(set(ledger.history.rights(self.login, min(since, message.sent)))) == 1
-        is_exact = len(self.connections) == 1 or (self.is_persistent and packet.qos == 2 and has_one_role)
+        is_exact = len(self.connections) == 1 or (self.is_persistent and packet.qos == 2)
         if is_exact and not message.may_repeat:
             require(all(ledger.parts[self.name][message.number, part] == 1 for part in parts), f"{text} twice")
         return message

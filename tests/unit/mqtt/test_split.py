@@ -14,11 +14,14 @@ from cluster.mqtt.packets import (
     Properties,
     PubackPacket,
     PublishPacket,
+    PubrecPacket,
     SubscribePacket,
     TopicRequest,
     Will,
 )
 from cluster.mqtt.reasons import Reason
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
 from cluster.users import document
 from cluster.users.document import Role, User, UsersDocument
 from tests.unit.mqtt.site import PERSISTENT, SECRETS, Site
@@ -140,6 +143,63 @@ def test_a_queued_original_is_reduced_when_the_role_changes(login):
     site.assembly.feed(ana.socket[0], ClientFree(ana.socket[1]))
     site.wait(1)
     assert ana.messages() == NORTH
+
+
+def sent_to(device):
+    return [(one.packet_id, one.payload.decode()) for one in device.came if isinstance(one, PublishPacket)]
+
+
+@pytest.mark.parametrize("has_answered", [False, True])
+def test_a_role_that_narrows_during_a_handshake_repeats_no_reading(has_answered):
+    site = site_with()
+    install(site, ana="operator")
+    ana = site.device("ana", user="ana", **PERSISTENT)
+    ana.say(SubscribePacket(1, (TopicRequest("log/#", 2),)))
+    site.device("logger").say(PublishPacket("log/a", LIST.encode(), 2, packet_id=1))
+    [(packet_id, _)] = sent_to(ana)
+    if has_answered:
+        ana.say(PubrecPacket(packet_id))
+    ana.drop()
+    install(site, ana="north")
+    ana = site.device("ana", user="ana", **PERSISTENT)
+    assert sent_to(ana) == ([] if has_answered else [(packet_id, f"[{NORTH[0][1]},{NORTH[1][1]}]")])
+
+
+def test_a_role_that_widens_during_a_handshake_repeats_no_reading():
+    site = site_with()
+    install(site, ana="operator")
+    ana = site.device("ana", user="ana", **PERSISTENT)
+    ana.say(SubscribePacket(1, (TopicRequest("log/#", 2),)))
+    ana.drop()
+    site.device("logger").say(PublishPacket("log/a", LIST.encode(), 2, packet_id=1))
+    install(site, ana="north")
+    ana = site.device("ana", user="ana", **PERSISTENT)
+    begun = sent_to(ana)
+    assert [payload for _, payload in begun] == [payload for _, payload in NORTH]
+    ana.drop()
+    install(site, ana="operator")
+    again = sent_to(site.device("ana", user="ana", **PERSISTENT))
+    assert [one for one in again if "north" in one[1]] == begun
+
+
+@pytest.mark.parametrize("splits_first", [False, True])
+def test_a_payload_rule_that_changes_during_a_handshake_repeats_and_displaces_nothing(splits_first):
+    def use(site, split):
+        for peer in site.assembly.connection_points():
+            rules = PayloadReader((PayloadRule("log/#", split=split),))
+            site.assembly.roles[peer].machine.parts.payloads.adopt_rules(rules)
+
+    site = site_with()
+    watcher, logger = site.device("watcher", "log/#"), site.device("logger", **PERSISTENT)
+    use(site, splits_first)
+    logger.say(PublishPacket("log/a", LIST.encode(), 2, packet_id=1))
+    logger.drop()
+    use(site, not splits_first)
+    logger = site.device("logger", **PERSISTENT)
+    logger.say(PublishPacket("log/a", LIST.encode(), 2, duplicate=True, packet_id=1), PublishPacket("log/a", b"1"))
+    site.wait(1)
+    assert PubrecPacket(1) in logger.came
+    assert watcher.messages() == [("log/a", LIST), ("log/a", "1")]
 
 
 def test_a_role_accepts_or_refuses_all_readings():
