@@ -10,8 +10,10 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from cluster.mqtt.encoding import encode, encode_plain_puback
@@ -201,7 +203,17 @@ class MqttSource(_MqttEnd, Source):
         if not self.arrivals:
             self.stored()
 
+    def restore(self, births: bytes | None) -> None:
+        self._payloads.sparkplug.changes = {}
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):  # the log then reports the undeclared aliases
+            self._payloads.sparkplug.restore(msgspec.msgpack.decode(births, type=list[bytes]) if births else ())
+
+    def unsaved_births(self) -> bytes | None:
+        sparkplug = self._payloads.sparkplug
+        return msgspec.msgpack.encode(sparkplug.records()) if sparkplug.changes else None
+
     def stored(self) -> None:
+        self._payloads.sparkplug.changes = {}
         self.output += map(encode_plain_puback, self._unacknowledged)
         self._unacknowledged, self.arrivals, self._bytes = [], [], 0
 

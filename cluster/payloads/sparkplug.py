@@ -3,9 +3,8 @@
 The topic may have a prefix, such as one that a bridge has added.
 
 A birth message (NBIRTH, DBIRTH) declares each metric's name, data type and numeric alias. Later data messages may carry
-only the alias and the raw value, so the decoder stores the declarations. A connection point also saves them
-(`take_changes`, `restore`): an edge node repeats its births when it reconnects, but behind a bridge it never notices
-that this broker has restarted.
+only the alias and the raw value, so the decoder stores the declarations. Connection points and links also save
+them: an edge node repeats its births when it reconnects, but behind another broker it never notices their restart.
 
 Payloads are decoded before they are authorised, so declarations are stored per user. Otherwise a forged birth could
 rename another user's metrics. When the store is full, the user who occupies most of it loses the oldest declarations.
@@ -113,7 +112,7 @@ class SparkplugDecoder:
         """The declarations that have yet to be saved, with None for evicted ones. None until `restore` is called."""
 
     def restore(self, records: Iterable[bytes]) -> None:
-        """Load the records that `take_changes` has returned before a restart, and track changes from now on."""
+        """Load the records that were saved before a restart, and track changes from now on."""
         self.changes = {}
         for record in records:
             self._store(*msgspec.msgpack.decode(record, type=SavedBirth))
@@ -123,6 +122,11 @@ class SparkplugDecoder:
         changes, self.changes = self.changes or {}, {}
         encode = msgspec.msgpack.encode
         return [(sha256(encode(key)).digest(), encode((*key, one)) if one else b"") for key, one in changes.items()]
+
+    def records(self) -> list[bytes]:
+        """Return all declarations in the form that `restore` takes."""
+        encode = msgspec.msgpack.encode
+        return [encode((user, key, one)) for user, own in self._declared.items() for key, one in own.items()]
 
     def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> Batch:
         """Like `decode`, but name a command's metrics `command.NAME`, because nothing has measured their values."""

@@ -109,6 +109,13 @@ class Source(End):
         """Whether the broker delivers everything that `want` has asked for."""
         return self.is_open
 
+    def restore(self, births: bytes | None) -> None:
+        """Load the last result of `unsaved_births` before a restart."""
+
+    def unsaved_births(self) -> bytes | None:
+        """Return the Sparkplug declarations to store with `arrivals`, or None if they are unchanged."""
+        return None
+
     @abstractmethod
     def stored(self) -> None:
         """Acknowledge and clear `arrivals`, which are on disk now."""

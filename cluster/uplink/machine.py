@@ -30,7 +30,7 @@ from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.uplink.retained import RetainedValues
 from cluster.uplink.settings import OutboxSettings
 from cluster.uplink.status import DROPPED, NOT_RETAINED, REFUSED, SENT, TAKEN, UNWANTED, WITHHELD, UplinkStatus
-from cluster.uplink.store import UNREADABLE, DiskError, Entry, Numbered, Store, Waiting, decode_entry
+from cluster.uplink.store import BIRTHS, UNREADABLE, DiskError, Entry, Numbered, Store, Waiting, decode_entry
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 BATCH, BATCH_BYTES = 1024, 1 << 20
@@ -104,6 +104,7 @@ class Uplink:
         self._take_at_us = self._write_at_us = self._tidy_at_us = 0
         """The uptimes before which a turn does not store readings, use the disk at all, or tidy it."""
         source.mark = outbox.state.mark
+        source.restore(store.load(BIRTHS))
         if not outbox.numbered:
             outbox.use_instance(instance)
         destination.instance, destination.acknowledged = outbox.state.instance, outbox.state.acknowledged
@@ -284,6 +285,8 @@ class Uplink:
         outbox.take(entries)
         outbox.count(TAKEN, sum(not one.reading.is_notice for one in entries))
         outbox.state.mark = source.mark
+        if (births := source.unsaved_births()) is not None:
+            outbox.store.save(BIRTHS, births)
         return True
 
     def _drop_old(self) -> bool:

@@ -15,6 +15,8 @@ UNREADABLE = -(1 << 63)
 """The `time_us` of the placeholder for a damaged reading."""
 TAKEN_PREFIX = "\x01taken "
 """Precedes a key in a record of `set_retained` that holds a fingerprint (`retained.py`) instead of a sent key."""
+BIRTHS = "births"
+"""The name under which `Source.unsaved_births` is saved."""
 
 
 class DiskError(KittiwakeError):

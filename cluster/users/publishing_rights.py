@@ -35,7 +35,7 @@ from cluster.mqtt.topics import is_topic
 from cluster.payloads.decoded import TooManyReadingsError, UndecodableError
 from cluster.payloads.flattening import encoded_bytes
 from cluster.payloads.reader import PayloadReader
-from cluster.payloads.rules import TopicMeaning
+from cluster.payloads.rules import AUTO, TopicMeaning
 from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import short_text
 from cluster.users.payload_binding import Stated, add_stated, stated_values, with_values
@@ -108,7 +108,7 @@ class PublishingRights:
         is_reading = (
             content is not None
             and not is_mqtt
-            and payloads.meaning(str(values.get(_TOPIC, ""))).split
+            and self._takes_readings(payloads.meaning(str(values.get(_TOPIC, ""))))
             and is_reading_payload(content.payload, values)
         )
         if content is not None and not is_derived and not is_reading:  # the attributes could contradict the payload
@@ -123,6 +123,10 @@ class PublishingRights:
         self._check(values)
         self._check_topic(values, payloads)
         return _encode(own | self._packed)
+
+    def _takes_readings(self, meaning: TopicMeaning) -> bool:
+        """Return whether a reading's JSON stands for itself. A gateway may split a topic that this cluster does not."""
+        return meaning.split or (self._carries and (bool(meaning.root) or meaning.format not in (AUTO, "json", "none")))
 
     def _check_reserved(self, names: Container[str]) -> None:
         if SCOPE_ATTRIBUTE in names or SHARED_ATTRIBUTE in names:

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from actors.links.running import LinkSettings, running_link
 from cluster import connect
 from cluster.links.directions import LinkOptions
@@ -14,6 +16,7 @@ from tests.unit.links.test_links import linked
 from tests.unit.links.test_mqtt import publish
 from tests.unit.links.test_withdrawals import retained_at
 from tests.unit.mqtt.device import Device
+from tests.unit.payloads.test_sparkplug import BIRTH, DATA
 from tests.waiting import take, until
 
 LINES = b"air,truck=a temp=1,driver=7\nair,truck=b temp=2,driver=8\nair,truck=c temp=3,driver=9"
@@ -29,8 +32,9 @@ async def replayed(link, count):
     await until(lambda: len(seen) >= count)
 
 
+@pytest.mark.parametrize("city_splits", [True, False])
 @conversation
-async def test_roles_and_privacy_rules_apply_to_each_reading_and_a_replay_repeats_none(tmp_path):
+async def test_roles_and_privacy_rules_apply_to_each_reading_and_a_replay_repeats_none(tmp_path, city_splits):
     for name in ("home", "city"):
         (tmp_path / name).mkdir()
         (tmp_path / f"{name}.secret").write_text(name)
@@ -39,7 +43,7 @@ async def test_roles_and_privacy_rules_apply_to_each_reading_and_a_replay_repeat
     (tmp_path / "rules.yaml").write_text("privacy: {without: [driver]}")
     async with (
         edge_broker(tmp_path / "home", mqtt={"payloads": [RULE]}) as home,
-        edge_broker(tmp_path / "city", mqtt={"payloads": [RULE]}) as city,
+        edge_broker(tmp_path / "city", mqtt={"payloads": [RULE | {"split": city_splits}]}) as city,
         connect(city.url, user="ana", password="ana") as ana,
     ):
         brokers = {"home": home, "city": city}
@@ -78,4 +82,21 @@ async def test_a_link_from_an_mqtt_broker_splits_its_messages(tmp_path):
             await replayed(link, 1)
             await publish(truck, "log/end", b"air temp=0")
             assert (await take(arrivals, 1))[0].attributes["topic"] == "log/end"
+        await Device.close_all()
+
+
+@conversation
+async def test_sparkplug_aliases_survive_the_restart_of_a_link(tmp_path):
+    async with (
+        edge_broker(tmp_path / "other") as other,
+        edge_broker(tmp_path / "city") as city,
+        connect(city.url) as ana,
+    ):
+        ends = BrokerSettings(f"mqtt://127.0.0.1:{other.mqtt_port}"), BrokerSettings(city.url)
+        node, arrivals = await Device().connect(other.mqtt_port), await ana.subscribe("exists topic")
+        for kind, payload, value in (("NBIRTH", BIRTH, 7), ("NDATA", DATA, -5)):
+            async with linked(tmp_path / "link", *ends, topics=["spBv1.0/#"], sends_all=True):
+                await publish(node, f"spBv1.0/g/{kind}/n", payload)
+                found = await anext(one async for one in arrivals if kind in one.attributes["topic"])
+                assert found.attributes.get("Inputs/Temp") == value
         await Device.close_all()
