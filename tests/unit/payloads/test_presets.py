@@ -56,7 +56,7 @@ MESSAGES = [
         Reading("00aa", "rssi", -90, T, *UNPLACED),
     ),
     ("zigbee2mqtt/floor/hall", {"co2": 600, "last_seen": T * 1000}, Reading("floor/hall", "co2", 600, T, *UNPLACED)),
-    ("tele/shed/SENSOR", {"Time": ISO, "SDS0X1": {"PM2.5": 7.5}}, Reading("shed", "pm25", 7.5, T, *UNPLACED)),
+    ("tele/shed/SENSOR", {"Time": ISO, "SDS0X1": {"PM2.5": 7.5}}, Reading("shed", "pm25", 7.5, T - 3600, *UNPLACED)),
     ("tele/shed/SENSOR", {"Time": "1970-01-01T00:00:09", "t": 1}, Reading("shed", "t", 1, T + 5, *UNPLACED)),
     (
         "plug-a1/events/rpc",
