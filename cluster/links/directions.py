@@ -25,6 +25,7 @@ from cluster.links.mqtt_ends import MqttDestination, MqttSource, key_by_topic
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import ViolationError
 from cluster.mqtt.topics import check_topic_filter, filter_of_topics, is_topic, topic_matches, topic_of_client
+from cluster.reading_time import ORIGIN_TIME
 from cluster.uplink.destination import PublishingDestination
 from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import Route
@@ -175,6 +176,7 @@ class Link:
 
         def stamp(reading: Reading) -> None:
             reading.attributes[ORIGIN_CLUSTER] = _claimed_origin(reading) or f"mqtt:{self.name}"
+            reading.attributes.setdefault(ORIGIN_TIME, reading.time_us / 1e6)  # an MQTT message has no earlier time
 
         options = self.options
         topics = options.back_topics if is_back else options.topics

@@ -66,6 +66,7 @@ async def test_the_same_topics_cross_both_ways_once_with_their_bytes_and_stay_re
                 "application/json",
                 None,
             )
+            assert first.origin.time is not None, "it dates the readings that wait in the link's outbox"
             for one, sender in zip(ports, senders, strict=True):
                 late = await subscribed(one, "late", "site/#")
                 await publish(sender, "site/end", b"1")
