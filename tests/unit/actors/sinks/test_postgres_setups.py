@@ -75,6 +75,17 @@ def test_only_the_missing_partition_of_the_present_is_an_outage(store_url, key, 
     assert type(caught.value) is kind
 
 
+def test_a_device_time_outside_all_partitions_is_no_outage(store_url):
+    query(store_url, "CREATE TABLE r (time timestamptz, n bigint) PARTITION BY RANGE (time)")
+
+    async def scenario():
+        async with destination(store_url) as sink:
+            await sink.write([notification(1, time_us=int(time.time()) * 10**6, n=1, time="2001-01-01T00:00:00Z")])
+
+    with pytest.raises(UndeliverableError, match="no partition"):
+        asyncio.run(scenario())
+
+
 def test_a_database_that_has_gone_back_is_reported(store_url):
     async def scenario():
         async with destination(store_url) as sink:

@@ -19,8 +19,10 @@ from cluster.config import ClientPort, Config, Layers, OutputSettings, StoreSett
 from cluster.messages import EXIT_POINT, Peer
 from cluster.output import s3 as s3_module
 from cluster.output.disk import LocalDisk, open_disk
+from cluster.output.payloads import original_payloads
 from cluster.output.reader import log_on
 from cluster.output.verify import verify
+from cluster.wire.content import payload_attributes
 from tests.unit.actors.runtime.test_shells import PATIENT, Sockets
 from tests.unit.actors.storage.contract.conftest import small_disk  # noqa: F401
 from tests.unit.output.store.conftest import commits_delayed
@@ -204,3 +206,14 @@ async def test_a_server_that_stops_answering_pauses_nobody(store_url, s3, tmp_pa
         await until(lambda: gauges(cluster)["output_rows"] == sent)
     assert numbers_in(open_disk(uri)) == list(range(sent))
     assert not verify(open_disk(uri)).problems
+
+
+@in_loop
+async def test_original_payloads_are_kept_while_the_setting_is_on(store_url, bucket, tmp_path):
+    for n, (payload, keeps) in enumerate([(b"21.70", True), (b"off", False), (b"\xff\x00", True)]):
+        async with running(store_url, tmp_path, 1, payloads=keeps) as cluster, connect(cluster.doors[0]) as client:
+            await client.publish(payload_attributes(payload, 0, False, 8192) | {"topic": "t", "n": n})
+            await until(lambda n=n: n in numbers_in(bucket))
+    log = log_on(bucket)
+    strings = (log.read(one, ["strings"]).column(0).combine_chunks() for one in log.segments())
+    assert [each for one in strings for each in original_payloads(one).to_pylist()] == [b"21.70", None, b"\xff\x00"]

@@ -16,13 +16,16 @@ from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids
 from cluster.output.manifest import Claim
+from cluster.output.payloads import original_payload
 from cluster.output.reader import log_on
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.verify import verify
 from cluster.output.write_ahead import read_marks
+from cluster.wire.content import Content
 from tests.outside import DATA_DIRECTORIES, RELEASED, needs_releases
 from tests.properties.test_output import Story, rows_of
 from tests.unit.output.store.test_crashes import append, seal
+from tests.unit.output.test_payloads import write
 
 
 @pytest.fixture
@@ -108,3 +111,10 @@ def test_damaged_output_and_an_occupied_destination_are_refused(config, bucket):
     SlotWriter(bucket, bucket, 1, Claim("other", 1))
     with pytest.raises(OutputError, match="already holds another log"):
         import_output(config)
+
+
+def test_imported_rows_are_sealed_with_their_original_payloads(config, bucket):
+    write(config.directory / "output", [(Content(payload=b"21.70"), {"topic": "t"})], keeps=True, seals=False)
+    import_output(config)
+    seal_output(config, 0)
+    assert [original_payload(row["strings"]) for rows in table_of(bucket) for row in rows] == [b"21.70"]
