@@ -4,11 +4,11 @@ A reading's time is the first usable one of:
 
 1. the device's timestamp, in the attribute `time`;
 2. the time at which the first broker accepted it, which a gateway or link has added;
-3. the publication time in the publisher's frame, which only the matched output has;
-4. the time at which this cluster accepted it.
+3. the time at which this cluster accepted it.
 
-A negative `time_offset` is added to the last three. A rule without `at` uses only the second and the last,
-because its timers must not depend on a device's clock. `spark/jobs/readings.py` has the same definition for Spark.
+A negative `time_offset` is added to the last two. A rule without `at` skips the first, because its timers must not
+depend on a device's clock. The output's column `time_published` does not count, because subscribers do not get it, and
+it depends on how the publisher batches. `spark/jobs/readings.py` has the same definition for Spark.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ ORIGIN_TIME: Final = "origin.time"
 STAMPS: Final = (TIME_OFFSET, EDGE_TIME, "edge.time_error", ORIGIN_TIME, "origin.instance", "origin.sequence")
 """The numeric attributes that brokers add, which are no measurements."""
 AHEAD_S: Final = 3_600
+COUNTER_MAX: Final = 10**8
+"""A smaller number in `time` is an uptime, a duration or the time of an unset clock, and no timestamp."""
 YEAR_1_S: Final = -62_135_596_800
 
 _YEAR_FIRST = re.compile(r"\s*\d{4}")
@@ -46,12 +48,7 @@ def first_accepted_s(attributes: Mapping[str, Any], accepted_s: float) -> float 
 
 
 def reading_time_s(
-    attributes: Mapping[str, Any],
-    accepted_s: float,
-    published_s: float | None = None,
-    *,
-    name: str = TIME,
-    ahead_s: int = AHEAD_S,
+    attributes: Mapping[str, Any], accepted_s: float, *, name: str = TIME, ahead_s: int = AHEAD_S
 ) -> float:
     """Return when a reading was taken, in Unix seconds.
 
@@ -61,13 +58,11 @@ def reading_time_s(
     """
     own = attributes.get(name)
     # A single date such as 02/03/2026 is ambiguous between day and month.
-    if own is not None and (not isinstance(own, str) or _YEAR_FIRST.match(own)):
+    if own is not None and (_YEAR_FIRST.match(own) if isinstance(own, str) else abs(own) >= COUNTER_MAX):
         own_s = seconds_at(own)
         if own_s is not None and YEAR_1_S <= own_s <= accepted_s + ahead_s:
             return own_s
-    sent_s = first_accepted_s(attributes, accepted_s)
-    if sent_s is None:
-        sent_s = published_s if published_s is not None and published_s <= accepted_s + ahead_s else accepted_s
+    sent_s = first_accepted_s(attributes, accepted_s) or accepted_s
     offset_s = attributes.get(TIME_OFFSET)
     if (type(offset_s) is float or type(offset_s) is int) and -OFFSET_MAX_S < offset_s < 0:
         return sent_s + offset_s

@@ -52,15 +52,8 @@ class Reading(NamedTuple):
     longitude: float | None
 
 
-def readings_of(
-    attributes: Mapping[str, Value], columns: ReadingColumns, accepted_s: float, published_s: float | None = None
-) -> list[Reading]:
-    """Extract the readings of one publication.
-
-    Args:
-        accepted_s: The Unix time at which the cluster accepted the publication.
-        published_s: The Unix time at which the publisher claims to have sent it.
-    """
+def readings_of(attributes: Mapping[str, Value], columns: ReadingColumns, accepted_s: float) -> list[Reading]:
+    """Extract the readings of one publication, which the cluster accepted at the Unix time `accepted_s`."""
     named = attributes.get(columns.quantity)
     if isinstance(named, str):
         quantities = [named]
@@ -68,7 +61,7 @@ def readings_of(
         passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others, *STAMPS)
         quantities = [name for name in attributes if name not in passed_over]
     station = station_name(attributes.get(columns.station))
-    time_s = reading_time_s(attributes, accepted_s, published_s, name=columns.time, ahead_s=columns.ahead_s)
+    time_s = reading_time_s(attributes, accepted_s, name=columns.time, ahead_s=columns.ahead_s)
     latitude, longitude = _number(attributes.get(columns.latitude)), _number(attributes.get(columns.longitude))
     return [
         Reading(station, quantity, value, time_s, latitude, longitude)

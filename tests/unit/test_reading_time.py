@@ -7,7 +7,6 @@ import math
 import pytest
 
 from actors.sinks.messages import time_of
-from cluster.reading_time import reading_time_s
 from cluster.readings.reading import ReadingColumns, readings_of
 from tests.unit.actors.sinks.harness import notification
 
@@ -18,6 +17,8 @@ CASES = [
     ({"time": NOW - 90, "edge.time": NOW - 30.5}, 90),
     ({"time": "noon", "edge.time": NOW - 30.5, "edge.time_error": 2.0}, 30.5),
     ({"time": NOW + 86_400, "edge.time": NOW - 30}, 30),
+    ({"time": 86_400_000, "edge.time": NOW - 30}, 30),
+    ({"time": -1.0}, 0),
     ({"time_offset": -5, "edge.time": NOW - 30.5}, 35.5),
     ({"time_offset": -1e300}, 0),
     (LINKED, 20),
@@ -32,8 +33,3 @@ CASES = [
 def test_sinks_and_the_map_agree(attributes, age_s):
     (reading,) = readings_of(attributes | {"temp": 1}, ReadingColumns(), NOW)
     assert reading.time_s == time_of(notification(time_us=NOW * 10**6, **attributes)) == NOW - age_s
-
-
-def test_the_stamp_of_a_reading_precedes_the_time_of_its_frame():
-    assert reading_time_s({"edge.time": NOW - 30.5}, NOW, NOW - 31) == NOW - 30.5
-    assert reading_time_s({}, NOW, NOW - 31) == NOW - 31

@@ -63,7 +63,7 @@ VALUE_MAX: Final = 1e300
 EARLIEST_S: Final = -5_364_662_400
 """Readings before the year 1800 are skipped."""
 
-_COLUMNS: Final = ["publisher", "time_accepted", "time_published", *ATTRIBUTE_COLUMNS]
+_COLUMNS: Final = ["publisher", "time_accepted", *ATTRIBUTE_COLUMNS]
 _DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDictionary()
 """A lock for each index file, because users with the same permission share a file."""
@@ -267,18 +267,16 @@ class History:
 
         Readings that visitors may not see are skipped.
         """
-        accepted, published = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
-        rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, published, strict=True)
-        async for attributes, publisher, accepted_us, published_us in in_turns(rows):
+        accepted = microseconds_in(table, "time_accepted")
+        rows = zip(attributes_in(table), table["publisher"].to_pylist(), accepted, strict=True)
+        async for attributes, publisher, accepted_us in in_turns(rows):
             if self.quantities.isdisjoint(attributes):
                 continue
             if publisher.startswith(PUBLISHER_PREFIX):
                 continue  # a condition's result, which repeats or aggregates other readings
             if not (permission.unrestricted_receive or permission.admits(msgspec.msgpack.encode(attributes))):
                 continue
-            for station, quantity, one in self.extractor.measurements(
-                attributes, accepted_us / 1e6, published_us / 1e6 or None
-            ):
+            for station, quantity, one in self.extractor.measurements(attributes, accepted_us / 1e6):
                 if len(station) > STATION_CHARACTERS or abs(one.value) > VALUE_MAX or one.time_s < EARLIEST_S:
                     continue
                 time_ms, place = round(one.time_s * 1000), (one.latitude, one.longitude)

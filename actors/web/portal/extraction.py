@@ -29,13 +29,13 @@ class Extractor:
                 self.groups.setdefault(limit.quantity, {})[limit.name] = limit.group
 
     def measurements(
-        self, attributes: Mapping[str, Value], accepted_s: float, published_s: float | None = None
+        self, attributes: Mapping[str, Value], accepted_s: float
     ) -> Iterator[tuple[str, str, Measurement]]:
         """Yield the station, quantity and measurement of each reading that the map offers."""
         states = {name: value for name in self.states if isinstance(value := attributes.get(name), bool | str)}
         # With a number in their place, states get their station, time and position by the rules for readings.
         numbers = {**attributes, **dict.fromkeys(states, 0)} if states else attributes
-        for station, quantity, value, time_s, *place in readings_of(numbers, self._columns, accepted_s, published_s):
+        for station, quantity, value, time_s, *place in readings_of(numbers, self._columns, accepted_s):
             if station is not None and quantity in self._quantities:
                 state = states.get(quantity)
                 if isinstance(state, str) and len(state) > STATE_CHARACTERS:

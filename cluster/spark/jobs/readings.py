@@ -14,7 +14,7 @@ import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from cluster.reading_time import EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, STAMPS, TIME_OFFSET
+from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, STAMPS, TIME_OFFSET
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import number, text
@@ -22,7 +22,7 @@ from cluster.timestamps import EARLIEST
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.results import SCOPE_ATTRIBUTE
 
-COLUMNS = ("slot", "offset", "time_published", "time_accepted", "numbers", "integers", "strings")
+COLUMNS = ("slot", "offset", "time_accepted", "numbers", "integers", "strings")
 
 YEAR_1_US, YEAR_9999_US = -62_135_596_800_000_000, 253_402_300_799_000_000
 
@@ -46,7 +46,7 @@ class Times(msgspec.Struct, frozen=True):
 
     def words(self, columns: ReadingColumns) -> list[str]:
         """Return warnings for the user about unusable time attributes."""
-        instead = "the publish time is used instead"
+        instead = "the acceptance time is used instead"
         whole = f"of {self.publications:,} publications"
         said = []
         if self.unread:
@@ -75,30 +75,28 @@ def own_time(columns: ReadingColumns) -> Column:
 
 
 def _micros(value: Column) -> Column:
-    """Convert a Unix time to microseconds, inferring its unit from its magnitude. Null on overflow."""
+    """Convert a Unix time to microseconds, inferring its unit from its magnitude. Null if it is no timestamp."""
     size = F.abs(value)
     scaled = F.when(size < 1e11, value * 1_000_000).when(size < 1e14, value * 1_000).when(size < 1e17, value)
-    return F.round(scaled.otherwise(value / 1_000)).try_cast("bigint")
+    return F.when(size >= COUNTER_MAX, F.round(scaled.otherwise(value / 1_000)).try_cast("bigint"))
 
 
 def event_time(columns: ReadingColumns) -> Column:
     """Return the event time of a publication, taken from its time attribute if possible.
 
     A time that is missing, invalid or too far in the future falls back to the time at which the first broker accepted
-    the publication, then to the publish time, and then to the time at which this cluster accepted it.
+    the publication.
     """
-    own, published = (F.when(~_is_ahead(time, columns), time) for time in (own_time(columns), F.col("time_published")))
-    sent, offset_s = F.coalesce(_first_accepted(), published, F.col("time_accepted")), number(TIME_OFFSET)
+    own, offset_s = own_time(columns), number(TIME_OFFSET)
     offset_us = F.when((offset_s > -OFFSET_MAX_S) & (offset_s < 0), F.round(offset_s * 1e6).cast("bigint")).otherwise(0)
-    return F.coalesce(own, F.timestamp_micros(F.unix_micros(sent) + offset_us))
+    return F.coalesce(F.when(~_is_ahead(own, columns), own), F.timestamp_micros(_first_accepted_us() + offset_us))
 
 
-def _first_accepted() -> Column:
-    """Return the time that a gateway or link has added to a publication, or null."""
+def _first_accepted_us() -> Column:
+    """Return when the first broker accepted a publication, in Unix microseconds. `least` skips nulls."""
     stamps = number(EDGE_TIME), F.when(text(ORIGIN_CLUSTER).isNotNull(), number(ORIGIN_TIME))
-    first_s = F.least(*(F.when((one >= EARLIEST) & ~F.isnan(one), one) for one in stamps))
-    first_us = F.round(F.least(first_s, F.lit(YEAR_9999_US / 1e6)) * 1e6).cast("bigint")
-    return F.when(first_s.isNotNull(), F.least(F.timestamp_micros(first_us), F.col("time_accepted")))
+    usable = (F.when(one.between(EARLIEST, YEAR_9999_US / 1e6), F.round(one * 1e6).cast("bigint")) for one in stamps)
+    return F.least(*usable, F.unix_micros("time_accepted"))
 
 
 def _is_ahead(time: Column, columns: ReadingColumns) -> Column:

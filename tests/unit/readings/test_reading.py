@@ -5,7 +5,7 @@ import pytest
 from cluster.readings.reading import Reading, ReadingColumns, readings_of
 
 COLUMNS = ReadingColumns()
-OWN, PUBLISHED, ACCEPTED = 1_483_232_400, 1_700_000_000, 1_700_000_001
+OWN, ACCEPTED = 1_483_232_400, 1_700_000_001
 
 
 def test_a_named_quantity_is_the_only_reading():
@@ -24,10 +24,9 @@ def test_without_a_named_quantity_each_measured_number_is_a_reading():
 
 @pytest.mark.parametrize("time", [OWN, OWN * 1000, OWN * 10**9, str(OWN), "2017-01-01T02:00+01:00", "2017/01/01 01:00"])
 def test_the_own_time_counts_in_any_form(time):
-    assert readings_of({"no2": 1, "time": time}, COLUMNS, ACCEPTED, PUBLISHED)[0].time_s == OWN
+    assert readings_of({"no2": 1, "time": time}, COLUMNS, ACCEPTED)[0].time_s == OWN
 
 
 @pytest.mark.parametrize("time", [None, True, "soon", "02/03/2017", ACCEPTED + 3601, -1e300, 1e300])
-def test_a_time_that_cannot_be_right_gives_way_to_the_publishers_and_then_the_clusters(time):
-    assert readings_of({"no2": 1, "time": time}, COLUMNS, ACCEPTED, PUBLISHED)[0].time_s == PUBLISHED
-    assert readings_of({"no2": 1, "time": time}, COLUMNS, ACCEPTED, ACCEPTED + 3601)[0].time_s == ACCEPTED
+def test_a_time_that_cannot_be_right_gives_way_to_the_clusters(time):
+    assert readings_of({"no2": 1, "time": time}, COLUMNS, ACCEPTED)[0].time_s == ACCEPTED
