@@ -43,6 +43,7 @@ SIMULATORS = (
     Simulator("tests.properties.test_durable_world", 300, 150),
     Simulator("tests.properties.test_durable_world --shared", 300, 150),
     Simulator("tests.differential", 600, 300),
+    Simulator("tests.properties.test_ways_in", 20, 10),
 )
 
 

@@ -2,28 +2,35 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import logging
+import sys
+import tempfile
+import traceback
 from collections import defaultdict
 from datetime import UTC, datetime
-
-import pytest
+from pathlib import Path
 
 from actors.web.output import attributes_in
+from bench.common.servers import PostgresServer
 from cluster.output.reader import open_log
 from tests.http.site import api_of
-from tests.properties.ways_in import SECTIONS, WAYS, send_by_every_way, stream_of
+from tests.properties.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
 from tests.unit.actors.sinks.harness import query, running
 from tests.waiting import take, until
 
 RULES = {"lasting 8s at time": (8, "time"), "lasting 10ms": (0.01, "accepted"), "": (0, "accepted")}
 """The options of each alarm, with its `lasting` in seconds and the time on which it runs."""
+PATIENT = {"grace_ms": 60_000}
+"""Keeps a timer from overtaking a reading on a busy machine. Later readings fire all timers of the stream."""
 OWN = ("n", "truck", "temp", "time")
 
 
 def alarms_of(readings, lasting_s, clock):
     """Return (truck, what, time in microseconds) for the results that a plain model expects, in order per truck."""
     found, since, active = [], {}, set()
-    for one in (one for one in readings if clock in one):
+    for one in (one for one in readings if one.get(clock)):
         truck, at_us = one["truck"], round(one[clock] * 1e6)
         if one["temp"] > 8:
             since.setdefault(truck, at_us)
@@ -45,12 +52,11 @@ def by_way(items, way_of):
 
 
 def own(attributes):
-    return {name: attributes[name] for name in OWN if name in attributes}
+    return {name: attributes[name] for name in OWN if attributes.get(name) is not None}
 
 
 async def check_alarms(subscription, arrived, lasting_s, clock):
     expected = {way: alarms_of(arrived[way], lasting_s, clock) for way in WAYS}
-    assert expected["edge backlog"]
     results = by_way(await take(subscription, sum(map(len, expected.values()))), lambda one: one.per[0])
     for way in WAYS:
         found = [(one.per[1], one.what, round(one.at * 1e6)) for one in results[way]]
@@ -62,7 +68,7 @@ async def scenario(folder, store_url, seed, readings):
     sinks = {"table": {"filter": "exists way", "postgres": {"url": store_url, "table": "r", "columns": columns}}}
     texts = {options: f"exists way then when temp > 8 per way, truck {options}" for options in RULES}
     async with (
-        api_of(folder / "city", sinks=sinks, **SECTIONS) as api,
+        api_of(folder / "city", sinks=sinks, folding=PATIENT, **SECTIONS) as api,
         running(api.broker, "table") as sink,
         api.connect() as reader,
     ):
@@ -72,9 +78,11 @@ async def scenario(folder, store_url, seed, readings):
         await send_by_every_way(api, folder, seed, readings)
         total = len(WAYS) * len(readings)
         got = [
-            one.attributes | {"accepted": one.attributes.get("edge.time", one.time)} for one in await take(plain, total)
+            one.attributes | {"accepted": first_accepted(one.attributes, one.time)} for one in await take(plain, total)
         ]
         arrived = by_way(got, lambda one: one["way"])
+        for way in WAYS:
+            assert list(map(own, arrived[way])) == readings, way
         for options, (lasting_s, clock) in RULES.items():
             await check_alarms(live[options], arrived, lasting_s, clock)
             async with await reader.subscribe(texts[options], since=start) as replayed:
@@ -83,17 +91,44 @@ async def scenario(folder, store_url, seed, readings):
     return arrived
 
 
-@pytest.mark.parametrize(
-    ("seed", "count"), [(0, 30), *(pytest.param(n, 60, marks=pytest.mark.slow) for n in (1, 2, 3))]
-)
-def test_every_way_in_gives_the_same_alarms_and_rows(tmp_path, store_url, seed, count):
+def check_seed(folder, store_url, seed, count):
+    """Check one stream, and return what has arrived by each way."""
     readings = stream_of(seed, count)
-    arrived = asyncio.run(scenario(tmp_path, store_url, seed, readings))
-    log = open_log(tmp_path / "city" / "output")
+    arrived = asyncio.run(scenario(folder, store_url, seed, readings))
+    log = open_log(folder / "city" / "output")
     stored = by_way((row for one in log.segments() for row in attributes_in(log.read(one))), lambda one: one["way"])
     rows = by_way(query(store_url, "SELECT way, n, truck, temp, time FROM r ORDER BY n"), lambda one: one[0])
     for way in WAYS:
-        assert list(map(own, arrived[way])) == list(map(own, stored[way])) == readings, way
+        assert list(map(own, stored[way])) == readings, way
         assert [(*row[1:4], row[4].timestamp()) for row in rows[way]] == [
-            (one["n"], one["truck"], one["temp"], one.get("time", one["accepted"])) for one in arrived[way]
+            (one["n"], one["truck"], one["temp"], one.get("time") or one["accepted"]) for one in arrived[way]
         ], way
+    return arrived
+
+
+def test_every_way_in_gives_the_same_alarms_and_rows(tmp_path, store_url):
+    arrived = check_seed(tmp_path, store_url, 0, 30)
+    for way in ("edge-backlog", "link-backlog"):
+        assert all(alarms_of(arrived[way], *one) for one in RULES.values()), "the seed must raise every kind of alarm"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Send random streams by every way in, and list the seeds that fail.")
+    parser.add_argument("--seeds", type=int, default=20, help="how many")
+    parser.add_argument("--first", type=int, default=1, help="the first one")
+    arguments, failed = parser.parse_args(), 0
+    logging.disable(logging.WARNING)  # the rule with `at` reports each reading without a time
+    with PostgresServer(fsync="off") as server:
+        for seed in range(arguments.first, arguments.first + arguments.seeds):
+            try:
+                with tempfile.TemporaryDirectory() as folder:
+                    check_seed(Path(folder), server.new_database(), seed, 60)
+            except (AssertionError, TimeoutError):
+                failed += 1
+                print(f"seed {seed}: {traceback.format_exc(limit=-2)}", flush=True)
+    print(f"{failed} of {arguments.seeds} seeds failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

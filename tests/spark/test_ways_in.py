@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 
 from pyspark.sql import SparkSession
@@ -11,10 +12,10 @@ from pyspark.sql import functions as F
 from actors.web.output import attributes_in, microseconds_in
 from cluster.output.reader import open_log
 from cluster.reading_time import reading_time_s
-from cluster.spark import number, text
+from cluster.spark import number, read, text
 from cluster.spark.jobs.readings import ReadingColumns, readings
 from tests.http.site import api_of
-from tests.properties.ways_in import SECTIONS, WAYS, send_by_every_way, stream_of
+from tests.properties.ways_in import SECTIONS, WAYS, first_accepted, send_by_every_way, stream_of
 from tests.spark.test_clocks import ACCEPTED_S, plain, write
 from tests.unit.test_reading_time import CASES, NOW
 
@@ -30,14 +31,18 @@ def test_every_way_in_gives_the_same_readings(spark: SparkSession, tmp_path: Pat
     log, accepted = open_log(tmp_path / "city" / "output"), {}
     for table in map(log.read, log.segments()):
         for one, accepted_us in zip(attributes_in(table), microseconds_in(table, "time_accepted"), strict=True):
-            accepted[one["way"], one["n"]] = one.get("edge.time", accepted_us / 1e6)
-    columns = ReadingColumns(station="truck", others=("n",))
+            accepted[one["way"], one["n"]] = first_accepted(one, accepted_us / 1e6)
+    columns = ReadingColumns(station="truck")
     found = readings(plain(tmp_path / "city" / "output").read(spark), columns, way=text("way"), n=number("n"))
-    rows = found.select("way", "n", "station", "quantity", "value", F.unix_micros("time")).collect()
+    rows = found.where("quantity = 'temp'").select("way", "n", "station", "value", F.unix_micros("time")).collect()
     assert sorted(map(tuple, rows)) == sorted(
-        (way, one["n"], one["truck"], "temp", one["temp"], round(one.get("time", accepted[way, one["n"]]) * 1e6))
+        (way, one["n"], one["truck"], one["temp"], round(one.get("time", accepted[way, one["n"]]) * 1e6))
         for way in WAYS
         for one in sent
+    )
+    stored = read(spark, str(tmp_path / "city" / "output"), columns=["payload"], filter="topic matches 'single/#'")
+    assert sorted(bytes(one.payload) for one in stored.collect()) == sorted(
+        json.dumps(one | {"way": way}).encode() for way in ("mqtt", "edge", "link") for one in sent
     )
 
 
