@@ -49,7 +49,7 @@ class Run:
             client_limits=ClientLimits(partial_frame_ms=1000),
         )
         self.network = Network(config, rng)
-        splits = seed in SPLITTING
+        self._splits = splits = seed in SPLITTING
         device, self._subscriber = (SplitDevice, SplitSubscriber) if splits else (Device, Subscriber)
         self.ledger = (SplitLedger if splits else Ledger)(History(), self.note)
         self.has_faults, self.has_crashes, self._upheavals = True, False, []
@@ -201,7 +201,10 @@ class Run:
 
     async def _faults(self):
         kinds = [self._change_publisher, self._change_subscriber, self._disable, self._cut, self._crash, self._scale]
-        for fault in self.rng.choices(kinds, (3, 4, 1, 3, 2, 1), k=self.rng.choice((0, 1, 2, 4))):
+        faults = self.rng.choices(kinds, (3, 4, 1, 3, 2, 1), k=self.rng.choice((0, 1, 2, 4)))
+        if self._splits:  # these seeds are few, so each has a fault that matters to split messages
+            faults.insert(0, self.rng.choice((self._change_subscriber, self._crash)))
+        for fault in faults:
             await asyncio.sleep(self.rng.random())
             await fault()
         self.has_faults = False

@@ -8,6 +8,7 @@ Liveness: every reading of an accepted message reaches each durable subscriber t
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter
 from dataclasses import dataclass, field
@@ -153,7 +154,11 @@ class SplitSubscriber(Subscriber):
             if packet.packet_id not in self._unreleased:
                 self._unreleased.add(packet.packet_id)
                 self._take(connection, packet)
-            connection.send(packets.PubrecPacket(packet.packet_id))
+            if self.run.has_faults and self.run.rng.random() < 0.3:
+                # The handshake stays open while other faults occur, and resumes on the next connection.
+                asyncio.get_running_loop().call_later(self.run.rng.random(), connection.socket.cut)
+            else:
+                connection.send(packets.PubrecPacket(packet.packet_id))
 
     def _take(self, connection, packet):
         message = super()._take(connection, packet)
