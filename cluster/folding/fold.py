@@ -297,12 +297,16 @@ class Fold:
         """The gateways and links for whose progress a timer waits."""
         return self._forwarded.waiting.keys()
 
-    def confirm(self, forwarder: str, until_us: int) -> list[RuleResult]:
-        """Fire the timers that wait for a gateway or link, which has delivered everything up to `until_us`."""
+    def confirm(self, forwarder: str, until_us: int, *, is_assumed: bool = False) -> list[RuleResult]:
+        """Fire the timers that wait for a gateway or link, which has delivered everything up to `until_us`.
+
+        If that is only assumed, each key's timers are delayed as much as its newest reading was.
+        """
         buffered = {one[5] for one in self._waiting}
         results: list[RuleResult] = []
         for key in [key for key in self._forwarded.waiting.get(forwarder, ()) if key not in buffered]:
-            results += self._forwarded.confirm(key, until_us, self._skew_us)
+            delay_us = self.timelines[key].lag_us - self._forwarded.offset_us(key, self._skew_us) if is_assumed else 0
+            results += self._forwarded.confirm(key, until_us - delay_us, self._skew_us)
             self._schedule(key)
         return self._numbered(sorted(results, key=attrgetter("at_us")))
 
@@ -406,14 +410,15 @@ class Fold:
             if self._scheduled.get(key) != due_us:
                 continue
             del self._scheduled[key]
-            if self._due_of(key) > due_us:
-                pass
-            elif key in self.timelines:
-                results += self._forwarded.fire(key, due_us, self._skew_us)
-            else:
-                results += self.table.fire(key) if self._event_time is None else self._event_time.advance(key, due_us)
+            if self._due_of(key) <= due_us:
+                results += self._fire_key(key, due_us)
             self._schedule(key)
         return results
+
+    def _fire_key(self, key: Key, due_us: int) -> list[RuleResult]:
+        if key in self.timelines:
+            return self._forwarded.fire(key, due_us, self._skew_us)
+        return self.table.fire(key) if self._event_time is None else self._event_time.advance(key, due_us)
 
     def _fold(
         self, key: Key, at_us: int, arrival: Arrival, attributes: dict[str, Any], is_late: bool

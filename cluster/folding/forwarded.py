@@ -119,7 +119,7 @@ class ForwardedKeys:
     def fire(self, key: Key, now_us: int, skew_us: int) -> list[RuleResult]:
         """Fire the key's next timer, which is due at the rule time `now_us`, or make it wait for proof."""
         row, timeline = self._table.rows[key], self.timelines[key]
-        if not timeline.forwarder or row.due_us <= row.time_us:
+        if not timeline.forwarder or row.due_us <= row.time_us:  # a later reading is proof, but has fired no report
             return self._run(key, skew_us, lambda: self._table.fire(key))
         self._remove_wait(key)
         if self._rule.silence_due_us(row) + timeline.lag_us <= now_us:

@@ -37,6 +37,8 @@ class FoundProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
     publisher: str
     until_us: int
+    is_assumed: bool = False
+    """Whether the publisher cannot be asked, and is only known to be connected at that time."""
 
 
 AboutRules = SharedRuleSkipped | FindProgress | FoundProgress

@@ -51,6 +51,7 @@ from cluster.folding.rows import BYTES_SETTING, ROW_SIZE, Arrival, FoldBudget, F
 from cluster.messages import COORDINATOR_PEER, Send, ValidPublication
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 from cluster.messages.ids import SESSION_MASK
+from cluster.messages.relay import FoundProgress
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 from cluster.wire.frames import Define, Defined, Done, EmitState, Facts, Refused
@@ -642,12 +643,13 @@ class Folds:
             self.schedule(folded)
         self.forwarders.tick()
 
-    def _confirm(self, folded: FoldedSubscription[Session], forwarder: str, until_us: int) -> None:
+    def _confirm(self, folded: FoldedSubscription[Session], progress: FoundProgress) -> None:
         """Fire the timers that wait for a gateway or link. Its readings in flight get the usual grace period."""
         if folded.fold is None or _is_behind(folded) or _is_migrating(folded) or not _may_emit(folded):
             return
         self.store.changed(folded)
-        if results := folded.fold.confirm(forwarder, min(until_us - self._grace_us, self._clock_us)):
+        until_us = min(progress.until_us - self._grace_us, self._clock_us)
+        if results := folded.fold.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
             self._push(folded.session, folded.number, results)
         self.schedule(folded)
 

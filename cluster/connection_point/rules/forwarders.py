@@ -4,7 +4,8 @@
     all connection points        <-- FoundProgress --  its connection point  <-- Progress -----  once it has caught up
 
 A forwarder that is cut off gives no answer. Requests are repeated while a timer waits, so any message may be lost. A
-connected publisher that cannot be asked, such as an older gateway, is taken to have no backlog.
+connected publisher that cannot be asked, such as an older gateway, may be in the middle of a backlog. Its keys' timers
+therefore count from the arrival of their newest reading.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Forwarders:
     """Requests and distributes the progress of forwarders.
 
     Args:
-        confirm: Called with a rule, a forwarder that it waits for, and the time up to which that has delivered.
+        confirm: Called with a rule, and the progress of a forwarder that it waits for.
     """
 
     def __init__(
@@ -38,7 +39,7 @@ class Forwarders:
         table: ClientTable,
         out: Output,
         channel: PeerChannel,
-        confirm: Callable[[FoldedSubscription[Session], str, int], None],
+        confirm: Callable[[FoldedSubscription[Session], FoundProgress], None],
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -63,7 +64,7 @@ class Forwarders:
         if isinstance(message, FoundProgress):
             for folded in list(self.waiting):
                 if folded.fold is not None and message.publisher in folded.fold.awaited:
-                    self._confirm(folded, message.publisher, message.until_us)
+                    self._confirm(folded, message)
             return
         for publisher in message.publishers:
             session = self._table.by_client_id.get(publisher)
@@ -71,7 +72,7 @@ class Forwarders:
                 continue
             connection = self._table.connections[session.connection]
             if not connection.reports_progress:
-                self._send_all(FoundProgress(publisher, self._clock.time_us))
+                self._send_all(FoundProgress(publisher, self._clock.time_us, is_assumed=True))
             elif not connection.owes_progress:
                 connection.owes_progress = True
                 self._out.write(session, AskProgress())

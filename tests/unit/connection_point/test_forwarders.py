@@ -18,7 +18,7 @@ async def test_a_connected_publisher_that_cannot_be_asked_holds_no_timer():
         cluster.connect("a") as a,
         cluster.connect("b") as b,
     ):
-        alarms, taken = await reader.subscribe("exists x then when x > 8 lasting 10s per k"), int(time.time()) - 60
+        alarms, taken = await reader.subscribe("exists x then when x > 8 lasting 1s per k"), int(time.time()) - 60
         for key, gateway in enumerate((a, b)):
             await gateway.publish({"k": key, "x": 9, "edge.time": taken})
-        assert sorted((one.per, one.at) for one in await take(alarms, 2)) == [(0, taken + 10), (1, taken + 10)]
+        assert sorted((one.per, one.at) for one in await take(alarms, 2)) == [(0, taken + 1), (1, taken + 1)]

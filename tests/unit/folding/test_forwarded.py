@@ -47,9 +47,9 @@ class Run:
         before, arrival = self.wait(arrived), arrival_of(next(self.sequences), START + arrived, attributes)
         return before + self._keep(self.fold.take(arrival, attributes, arrival.time_us))
 
-    def confirm(self, until):
+    def confirm(self, until, **options):
         self.results += self.fold.advance(0)  # a restored rule finds its waiting timers again
-        return self._keep(self.fold.confirm("g", (START + until) * SECOND))
+        return self._keep(self.fold.confirm("g", (START + until) * SECOND, **options))
 
     def pause(self, begin, end):
         self.fold.pause((START + begin) * SECOND, (START + end) * SECOND)
@@ -92,6 +92,14 @@ def test_a_quiet_key_waits_for_its_gateway():
     assert run.confirm(18) == [("entered", 10)]
 
 
+def test_a_gateway_that_cannot_be_asked_may_be_in_the_middle_of_its_backlog():
+    run = Run(WARM)
+    run.take(100, 0, x=12)
+    assert run.wait(105) + run.confirm(103, is_assumed=True) + run.take(105, 1, x=4) == []
+    run.take(105, 2, x=12)
+    assert run.wait(118) + run.confirm(116, is_assumed=True) == [("entered", 12)]
+
+
 @pytest.mark.parametrize("rule", [WARM, "when x > 8 and count(x, 1m) < 9 lasting 10s per k"])
 def test_an_outage_of_this_broker_does_not_stop_the_time_of_the_gateway(rule):
     run = Run(rule)
@@ -107,6 +115,13 @@ def test_a_key_of_several_publishers_waits_for_none():
     run.take(1, x=1)
     run.take(2, 2, x=1)
     assert run.wait(13) == [("report", 10)]
+
+
+def test_a_backlog_closes_its_periods_as_it_goes():
+    run = Run("show count() as n every 10s per k")
+    found = [one for taken in (1, 12, 15, 25) for one in run.take(100, taken, x=1)] + run.wait(200)
+    assert found == [("report", 10), ("report", 20)]
+    assert [one.values for one in run.results] == [{"n": 1}, {"n": 2}]
 
 
 def test_the_results_of_a_condition_count_at_their_arrival():
