@@ -280,6 +280,7 @@ class Journal:
         self._batches: deque[tuple[int, _Batch]] = deque()
         self._last = 0  # the number of the last batch passed to the shell
         self._upto = 0  # the number of the last batch on disk
+        self._due: deque[Callable[[], None]] = deque()  # its callbacks that have not finished
 
     @property
     def present(self) -> int:
@@ -333,7 +334,9 @@ class Journal:
 
     def when(self, number: int, action: Callable[[], None]) -> None:
         """Call `action` once the batch with this number is on disk, or immediately if it already is."""
-        if number <= self._upto:
+        if number == self._upto and self._due:
+            self._due.append(action)  # it must not overtake the batch's earlier callbacks
+        elif number <= self._upto:
             action()
         elif number == self.present:
             self.then(action)
@@ -370,6 +373,8 @@ class Journal:
             for one, receipt in batch.receipts:
                 one.on_disk(receipt)
                 touched[one] = None
-            for action in batch.actions:
-                action()
+            self._due.extend(batch.actions)
+            while self._due:
+                self._due[0]()
+                self._due.popleft()
         return list(touched)
