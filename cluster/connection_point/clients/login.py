@@ -47,6 +47,12 @@ HOLD_MS, ASK_AGAIN_MS = 4000, 200
 A refused client would back off for up to seconds, and so return long after its session. HOLD_MS is shorter than the
 SDK's login timeout.
 """
+OVERTAKEN_MS = 2000
+"""For how long after a client has connected a forwarded login of another process with its id is told to try again.
+
+Such a login may be from the client's predecessor, which has crashed since, and a takeover would end the client for
+good. A crashed process does not try again.
+"""
 
 
 class Login:
@@ -173,6 +179,8 @@ class Login:
         if older is not None and connection.is_mqtt and self._takeovers.must_wait(connection, older):
             self._takeovers.after_packets(older, partial(self._enter_later, connection, hello))
             return
+        if older is not None and older.instance != hello.instance and self._may_be_overtaken(connection, older):
+            raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
         if hello.durable and self._resident_sessions.find(hello.client_id) is None and self._resident_sessions.full:
@@ -214,6 +222,12 @@ class Login:
         if connection.is_mqtt:
             session.greeting = session.greeting or (False, [])
             self._takeovers.after_wills(connection.number, hello.client_id, partial(self._welcome, connection))
+
+    def _may_be_overtaken(self, connection: Connection, older: Session) -> bool:
+        if connection.number >= 0 or connection.is_mqtt:  # only forwarded clients have negative numbers
+            return False
+        assert older.connection is not None, f"{older.client_id} is not connected"
+        return self._clock.now_ms - self._table.connections[older.connection].since_ms < OVERTAKEN_MS
 
     def _enter_later(self, connection: Connection, hello: frames.Hello) -> None:
         """Repeat a login that has waited for the client's older connection."""

@@ -4,6 +4,7 @@ import pytest
 
 from cluster.config import ClientPort, Config, Layers, Timing
 from cluster.connection_point.clients.forwarded_clients import HOME_LOST
+from cluster.connection_point.clients.login import OVERTAKEN_MS
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -92,6 +93,15 @@ def client():
     assert list(map(type, client.read(750))) == [Welcome, Ping]
     client.send(encode_frame(Pong()))
     return client
+
+
+@pytest.mark.parametrize(("waited_ms", "code"), [(0, "unavailable"), (OVERTAKEN_MS, "taken_over")])
+def test_a_forwarded_login_does_not_end_a_process_that_may_have_overtaken_it(waited_ms, code):
+    client = Forwarded()
+    client.read(waited_ms)
+    client.assembly.feed(FORWARDER, ClientConnected(2))
+    client.assembly.feed(FORWARDER, ClientBytes(2, encode_frame(Hello(VERSION, "lab", 2, 100, durable=True)), 1))
+    assert [one.code for one in client.read(TICK_MS) if isinstance(one, Bye)] == [code]
 
 
 def test_an_idle_mqtt_client_causes_no_traffic_between_heartbeats():
