@@ -195,7 +195,7 @@ class Uplink:
         outbox, source, destination = self._outbox, self.source, self.destination
         with outbox.transaction():
             self._interest.save(outbox.state)
-            self.retained.follow(outbox.numbered)
+            self.retained.follow(outbox.numbered, outbox.running_us)
             self._settle()
             if destination.is_open and not self._was_connected:
                 outbox.state.backlog_upto = outbox.state.last_place

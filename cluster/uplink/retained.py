@@ -18,7 +18,7 @@ from hashlib import blake2b
 import msgspec
 
 from cluster.mqtt.publishing import retained_key
-from cluster.uplink.ends import Arrival, Destination, Source
+from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import TOPIC, Route
 from cluster.uplink.reading import Reading
 from cluster.uplink.store import TAKEN_PREFIX, Numbered, Store, decode_entry
@@ -38,7 +38,9 @@ class RetainedValues:
         saved = store.load(_RECORD)
         self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])
         """The destination's id, or "" before the first login, and whether the source must deliver the values again."""
-        self._known, source.owes_retained = self._record = self._saved or ("", store.load("state") is None)
+        is_new = store.load("state") is None
+        self._known, source.owes_retained = self._record = self._saved or ("", is_new)
+        self._lacks_fingerprints = self._saved is None and not is_new
         self._is_lost = False
         self._new_id = ""
         """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
@@ -48,8 +50,10 @@ class RetainedValues:
         is_rebuilt = bool(state_id) and (state_id != self._known or state_id == self._new_id)  # which `follow` handles
         self._is_lost, self._new_id = self._is_lost or not is_rebuilt, ""
 
-    def follow(self, numbered: Sequence[Numbered]) -> None:
+    def follow(self, numbered: Sequence[Numbered], running_us: int) -> None:
         """Notice a loss at the destination. The values that the outbox still has to send are not requested again."""
+        if self._lacks_fingerprints:
+            self._add_fingerprints(numbered, running_us)
         destination = self._destination
         peer = (destination.state_id or "mqtt") if destination.is_open else self._known
         if self._known and (peer != self._known or destination.has_lost_session):
@@ -62,22 +66,35 @@ class RetainedValues:
         if self._record != self._saved:
             self._store.save(_RECORD, msgspec.msgpack.encode(self._record))
 
+    def _add_fingerprints(self, numbered: Sequence[Numbered], running_us: int) -> None:
+        """Record the values that wait in an older version's outbox, so that they do not cross twice."""
+        entries, place = [one.entry for one in numbered if not one.is_replaced], 0
+        while True:
+            for entry in entries:
+                if (reading := decode_entry(entry).reading).key:
+                    self._is_new(reading, running_us)
+            if not (rows := self._store.waiting(place, 4096, 1 << 22)):
+                return
+            entries, place = [row.entry for row in rows if row.key is not None], rows[-1].place
+
     def committed(self) -> None:
         """Act on `follow`, whose transaction is on disk."""
         self._saved, self._known = self._record, self._record[0]
         if self._is_lost:
             self._source.request_retained()
-        self._is_lost = self._destination.has_lost_session = False
+        self._is_lost = self._destination.has_lost_session = self._lacks_fingerprints = False
 
     def readings(self, running_us: int) -> Iterator[Reading]:
         """Yield those of the source's arrivals that are to be stored."""
         incoming, hides_retained = self._route.incoming, self._source.hides_retained
         for arrival in self._source.arrivals:
             reading = incoming(arrival)
-            if reading and (not (reading.key or hides_retained) or self._is_new(arrival, reading, running_us)):
+            if reading and (
+                not (reading.key or hides_retained) or self._is_new(reading, running_us, arrival.is_replay)
+            ):
                 yield reading
 
-    def _is_new(self, arrival: Arrival, reading: Reading, running_us: int) -> bool:
+    def _is_new(self, reading: Reading, running_us: int, is_replay: bool = False) -> bool:
         own_key = reading.key or retained_key(reading.attributes[TOPIC])
         former = self._store.retained(key := TAKEN_PREFIX + own_key)
         is_live = former is None or former.startswith(_LIVE)
@@ -96,7 +113,7 @@ class RetainedValues:
         if reading.key:
             until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
             is_known = former in (fingerprint, _LIVE + fingerprint)
-            if is_known and (arrival.is_replay or reading.sequence):
+            if is_known and (is_replay or reading.sequence):
                 return False
             self._store.set_retained(key, fingerprint, until_us)
         elif is_live:  # otherwise the next replay must replace the retained value

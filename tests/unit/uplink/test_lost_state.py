@@ -45,6 +45,20 @@ def test_a_rebuilt_destination_gets_each_retained_value_once_and_a_restart_repea
         assert len(site.retained()) == 2
 
 
+def test_values_that_wait_in_an_older_outbox_reach_a_rebuilt_destination_once():
+    site = with_setpoints()
+    site.process.cut()
+    retain(site, "b", b"waiting")
+    site.process.upstream = site.city = Broker(site.clock, "rebuilt")
+    site.clients[1] = site.reader = Subscriber(site.city, "reader", "true")
+    site.run()
+    site.process.store._database.executescript("DELETE FROM retained; DELETE FROM state WHERE name = 'destination'")
+    site.process.restart()
+    site.process.machine.retained.lose("")
+    site.reconnect()
+    assert sorted(payloads(site)) == [b"a", b"waiting"]
+
+
 def test_a_rebuilt_outbox_takes_the_retained_values_again_and_keeps_what_was_queued():
     site = with_setpoints()
     site.process.store, site.reader.received = MemoryStore(), []
