@@ -6,6 +6,7 @@ import contextlib
 import os
 import time
 from collections.abc import Collection
+from concurrent import futures
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +17,14 @@ HEAD = "node:__internal_head__"
 """The resource that only Ray's head node has."""
 GONE_S = 30.0
 """How long Ray may take to release the names of killed actors."""
+PROBE_S = 2.0
 
 
 class RayFacts:
     """Queries Ray about its nodes and its head, for `kittiwake status`."""
 
     def __init__(self) -> None:
-        self._probes: dict[str, Any] = {}
+        self._probes: dict[str, futures.Future[tuple[bool, str | None]]] = {}
         """The task that examines each node, by node ID, oldest first."""
 
     def read(self) -> dict[str, Any]:
@@ -60,14 +62,15 @@ class RayFacts:
         for node in nodes:
             if node not in self._probes:
                 there = ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(node, soft=False)
-                self._probes[node] = ray.remote(num_cpus=0, max_calls=1, scheduling_strategy=there)(probe).remote()
+                remote = ray.remote(num_cpus=0, max_calls=1, scheduling_strategy=there)(probe)
+                self._probes[node] = remote.remote().future()  # Ray warns of `get` and `wait` in an async actor
         tasks = {node: task for node, task in self._probes.items() if node in nodes}
-        ready, _ = ray.wait(list(tasks.values()), num_returns=len(tasks), timeout=2)
+        ready, _ = futures.wait(tasks.values(), timeout=PROBE_S)
         answers = {}
         for node, task in tasks.items():
             try:
                 if task in ready:
-                    answers[node] = ray.get(task)
+                    answers[node] = task.result()
             except ray.exceptions.RayError:
                 del self._probes[node]
         return answers

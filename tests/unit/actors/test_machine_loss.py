@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
-from functools import partial
+from concurrent.futures import Future
 from unittest.mock import MagicMock
 
 import pytest
@@ -104,9 +104,15 @@ def test_only_pods_are_asked_for_their_machines_and_only_once(is_pod, monkeypatc
         {"NodeID": name, "Alive": True, "NodeManagerAddress": name, "Resources": resources}
         for name, resources in (("head", {ray_facts.HEAD: 1}), ("a", {"CPU": 4}), ("lost", {"CPU": 4}))
     ]
-    ray.remote.return_value = lambda probe: probes.append(probe) or MagicMock(remote=lambda: partial(probe))
-    ray.wait = lambda tasks, **_: (tasks[:2], tasks[2:])  # the lost pod never answers
-    ray.get = lambda probe: probe()
+
+    def start(probe):
+        probes.append(Future())
+        if len(probes) < 3:  # the lost pod never answers
+            probes[-1].set_result(probe())
+        return MagicMock(remote=lambda: MagicMock(future=lambda: probes[-1]))
+
+    ray.remote.return_value = start
+    monkeypatch.setattr(ray_facts, "PROBE_S", 0)
     monkeypatch.setattr(ray_facts, "_ray", lambda: ray)
     monkeypatch.setattr(os, "environ", {"KUBERNETES_SERVICE_HOST": "unused"} if is_pod else {})
     reader = ray_facts.RayFacts()
