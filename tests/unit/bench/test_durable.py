@@ -7,6 +7,7 @@ import pytest
 from bench.durable.clients import reading
 from bench.durable.command import CASES, main
 from bench.durable.load import Tally
+from tests.outside import needs_programs
 
 
 def test_repeated_and_overtaken_readings_are_counted():
@@ -19,6 +20,7 @@ def test_repeated_and_overtaken_readings_are_counted():
 @pytest.mark.slow
 @pytest.mark.live
 def test_every_case_delivers_everything(capsys):
+    needs_programs("nats-server")
     assert main(["--seconds", "0.2", "--runs", "1", "--json"]) == 0
     results = json.loads(capsys.readouterr().out)
     assert all(results[case]["stream"]["per_second"] > 0 for case in CASES)
