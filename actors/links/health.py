@@ -27,7 +27,8 @@ def with_link_faults(status: Mapping[str, Any]) -> dict[str, Any]:
             flows += uplink_report(socket.parent).flows("link")
         except NoUplink:
             problem = f"it has crashed or was killed; start it again, or delete {socket} if it is not needed"
-            flows += [Flow("link", socket.parent.name, problems=[problem])] * socket.exists()  # a clean stop deletes it
+            if socket.exists():  # a clean stop deletes it
+                flows.append(Flow("link", socket.parent.name, problems=[problem]))
         except KittiwakeError as error:
             flows.append(Flow("link", socket.parent.name, problems=[str(error)]))
     return {**status, "health": msgspec.to_builtins([*faults_in(status), *faults_of(flows)])}

@@ -123,6 +123,6 @@ def check_replicated(notices: Sequence[str | None]) -> None:
 
 
 def hang_up(connection: psycopg.BaseConnection[Any]) -> None:
-    """Make the call in progress fail like any call whose connection is lost."""
+    """Shut down the socket, so that a blocked database call raises a connection error."""
     with socket.socket(fileno=os.dup(connection.fileno())) as duplicate, contextlib.suppress(OSError):
         duplicate.shutdown(socket.SHUT_RDWR)

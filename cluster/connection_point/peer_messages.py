@@ -227,7 +227,9 @@ class PeerMessages:
                 entries = msgspec.json.encode(parts.connections.traces.poll(message))
                 self._out.append(Send(peer, Explained(question, entries)))
             case ChangeSessions():
-                change_sessions(message, self._table, parts.resident_sessions, parts.durable_sessions, self._out)
+                change_sessions(
+                    message, self._table, parts.resident_sessions, parts.durable_sessions, self._out, parts.counters
+                )
             case ListUsage():
                 self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))
             case Drain():

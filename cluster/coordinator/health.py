@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -10,7 +11,17 @@ import msgspec
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
 from cluster.coordinator.start_gate import StartGate
-from cluster.health import LOSSES, STALLED_GAUGE, Fault, Flow, broker_faults, faults_of, sink_flow, start_faults
+from cluster.health import (
+    LOSSES,
+    RECENT_S,
+    STALLED_GAUGE,
+    Fault,
+    Flow,
+    broker_faults,
+    faults_of,
+    sink_flow,
+    start_faults,
+)
 
 
 class HealthWatch:
@@ -22,6 +33,10 @@ class HealthWatch:
         self._gate = gate
         self._lost_ms: dict[str, int] = {}
         """When each counter of LOSSES last rose."""
+        self._dead_letters = 0
+        """How many recent dead letters have not been resent."""
+        self._resent_ms: int | None = None
+        """When the last of them was resent, which has made up for the earlier dead letters of sinks too."""
         self._uplink: list[Flow] = []
         self._uplink_heard_ms = 0
         self._idle_ms: dict[str, int] = {}
@@ -38,10 +53,21 @@ class HealthWatch:
 
     def counted(self, former: Mapping[str, int], counters: Mapping[str, int]) -> None:
         """Compare two successive heartbeats of a slice."""
-        if former:  # otherwise a new coordinator would take old losses for new ones
-            for name in LOSSES:
-                if counters.get(name, 0) > former.get(name, 0):
-                    self._lost_ms[name] = self._shared.now_ms
+        if not former:
+            return  # a new coordinator must not take old losses for new ones
+
+        def rise(name: str) -> int:
+            return max(counters.get(name, 0) - former.get(name, 0), 0)
+
+        if self._dead_letters:
+            self._dead_letters = max(self._dead_letters - rise("dead_letters_resent"), 0)
+            if self._age_s(self._lost_ms["dead_letters"]) >= RECENT_S:
+                self._dead_letters = 0
+            elif not self._dead_letters:
+                self._resent_ms = self._shared.now_ms
+                del self._lost_ms["dead_letters"]
+        self._dead_letters += rise("dead_letters")
+        self._lost_ms |= {name: self._shared.now_ms for name in LOSSES if rise(name)}
 
     def tick(self) -> None:
         shared = self._shared
@@ -63,7 +89,10 @@ class HealthWatch:
 
     def _flows(self) -> Iterator[Flow]:
         shared = self._shared
-        yield from (sink_flow(name, row) for name, row in self._sinks.answer()["sinks"].items())
+        resent_s = math.inf if self._resent_ms is None else self._age_s(self._resent_ms)
+        for name, row in self._sinks.answer()["sinks"].items():
+            is_recovered = not row.get("dropped") and row.get("last_loss_s", 0) >= resent_s
+            yield sink_flow(name, row | {"last_loss_s": None} if is_recovered else row)
         for name, one in sorted(shared.stored.conditions.items()):
             if one.kind == "shared":
                 continue  # it is part of a subscription, whose client gets the error

@@ -265,6 +265,7 @@ DELIVERY = (
         CONNECTION_POINT,
         "Notifications moved to the dead-letter file, because they were rejected or reached the delivery limit.",
     ),
+    _counter("dead_letters_resent", CONNECTION_POINT, "Dead letters that an operator has queued again."),
     _gauge(
         "notifications_queued",
         CONNECTION_POINT,

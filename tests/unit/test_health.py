@@ -33,7 +33,8 @@ def test_verdict_on_a_flow(flow, max_cut_s, causes):
 
 def test_a_fault_gives_the_cause_and_the_next_step():
     cause, step = verdict_lines(faults_of([Flow("sink", "db", stalled_s=180, error="connection refused")]))
-    assert cause.startswith("UNHEALTHY: sink db has made no progress for 3") and cause.endswith("connection refused")
+    assert cause.startswith("UNHEALTHY: sink db has made no progress for 3")
+    assert cause.endswith("connection refused")
     assert "kittiwake sink test db" in step
     assert verdict_lines([]) == ["healthy"]
 

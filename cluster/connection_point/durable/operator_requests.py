@@ -18,6 +18,7 @@ from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import DeadLetter
 from cluster.connection_point.records import Session
+from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
@@ -28,9 +29,15 @@ Reply = Callable[[dict[str, Any]], None]
 
 
 def change_sessions(
-    request: ChangeSessions, table: ClientTable, resident: ResidentSessions, sessions: DurableSessions, out: Output
+    request: ChangeSessions,
+    table: ClientTable,
+    resident: ResidentSessions,
+    sessions: DurableSessions,
+    out: Output,
+    counters: Counters,
 ) -> None:
     def reply(document: dict[str, Any]) -> None:
+        counters["dead_letters_resent"] += document.get("resent", 0)
         out.append(Send(COORDINATOR_PEER, Explained(request.question, msgspec.json.encode(document))))
 
     if request.command == "resend":

@@ -24,7 +24,7 @@ def new_counters() -> Counters:
         (
             *("accepted", "acknowledged", "rejected", "notifications", "duplicates", "connections", "sessions"),
             *("refused", "sent_again", "valid_given", "slow_disconnected", "dropped", *DROPPED_FOR.values()),
-            *("dropped_quota", "redelivered", "dead_letters", *LOGINS_FOR.values()),
+            *("dropped_quota", "redelivered", "dead_letters", "dead_letters_resent", *LOGINS_FOR.values()),
             *("refused_publish", "refused_receive", "refused_subscriptions", "refused_valid"),
             *("throttled_publish_us", "throttled_filters_us"),
             *("past_read", "past_fallbacks", "past_gaps"),

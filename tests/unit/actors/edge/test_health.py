@@ -14,6 +14,7 @@ from actors.cli import main
 from actors.edge.broker import single_process_broker
 from actors.edge.control import SOCKET_FILE, UplinkReport, serving_uplink
 from actors.links.health import links_directory, with_link_faults
+from actors.storage.session_stores import read_dead_letters
 from actors.web.console.overview import cluster_screen
 from actors.web.console.watch import ClusterWatch
 from cluster import connect, health
@@ -21,6 +22,7 @@ from cluster.coordinator import start_gate
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.metrics.health import health_series
+from cluster.wire.dead_letters import pending_letters
 from tests.edge_broker import edge_config
 from tests.unit.actors.sinks.harness import Receiver, numbered, publish, running
 from tests.unit.conversation import conversation
@@ -161,6 +163,20 @@ async def test_a_dead_webhook_shows_in_the_status_the_console_and_the_metrics(tm
         await until(lambda: not texts(broker))
         shown = await status("--json")
         assert (shown.exit_code, json.loads(shown.output)["health"]) == (0, [])
+
+
+@conversation
+async def test_dead_letters_are_a_loss_until_all_have_been_resent(tmp_path):
+    async with Receiver(lambda _: 400) as hook, broker_with(tmp_path / "data", hook.url) as broker, reporting(broker):
+        await publish(broker, numbered(2))
+        await until(lambda: "dead letters 2" in "".join(texts(broker)) and broker.coordinator.health._dead_letters == 2)
+        first, second = pending_letters(read_dead_letters(broker.config))
+        hook.respond = lambda _: 200
+        await broker.admin.resend([first])
+        await until(lambda: broker.coordinator.health._dead_letters == 1)
+        assert [one.name for one in broker.coordinator.faults()] == ["dead_letters", "chat"]
+        await broker.admin.resend([second])
+        await until(lambda: not texts(broker))
 
 
 @conversation
