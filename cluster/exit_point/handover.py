@@ -86,20 +86,21 @@ class Publisher:
     """The first sequence number seen from this publisher. Whether earlier ones were rejected is unknown."""
     accepted_us: int = 0
     accepted: int = 0
-    """The last released run that kept its own acceptance time: that time, and the run's last sequence number."""
+    accepted_by: int = 0
+    """The last released run that kept its own acceptance time: that time, its last sequence number and its session."""
 
     def release(self, run: Run) -> Run:
         """Record a run with new publications. Return it with an acceptance time that follows that of its predecessors.
 
         After a reconnection, the client's retransmission races with the copy that its former session still holds. The
         later time of one and the earlier time of the other could then alternate, and `since` or `before` would cut a
-        hole into the stream. Only a run that was in flight together with its predecessor is adjusted, so a clock that
-        is set back takes effect after one publish window.
+        hole into the stream. Only a run that was in flight together with another session's is adjusted, so a clock
+        that is set back takes effect at once.
         """
         self.released = run.first_sequence + run.count - 1
-        if run.time_us < self.accepted_us and run.settled < self.accepted:
+        if run.time_us < self.accepted_us and run.client != self.accepted_by and run.settled < self.accepted:
             return msgspec.structs.replace(run, time_us=self.accepted_us)
-        self.accepted_us, self.accepted = run.time_us, self.released
+        self.accepted_us, self.accepted, self.accepted_by = run.time_us, self.released, run.client
         return run
 
     def rejected(self, run: Run, duplicates: int, found: list[tuple[int, str]]) -> list[tuple[int, str]]:
@@ -130,7 +131,7 @@ Waiting = tuple[PublisherKey, Publisher, Pending]
 
 def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherState:
     refused = publisher.refused.tobytes()
-    accepted = publisher.accepted_us, publisher.accepted
+    accepted = publisher.accepted_us, publisher.accepted, publisher.accepted_by
     return PublisherState(*key, publisher.released, pending, publisher.covered, refused, publisher.first, *accepted)
 
 
@@ -259,6 +260,7 @@ class Handover:
             if state.released >= coming.released:
                 coming.released, coming.refused, coming.first = state.released, array("Q", state.refused), state.first
                 coming.accepted_us, coming.accepted = state.accepted_us, state.accepted
+                coming.accepted_by = state.accepted_by
             coming.covered = max(coming.covered, state.covered)
             coming.pending.extend(Pending(1, 0, 0, [], former=True) for _ in range(state.pending))
         if message.last:

@@ -165,6 +165,7 @@ class PublisherState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first: int = 1
     accepted_us: int = 0
     accepted: int = 0
+    accepted_by: int = 0
 
 
 class PublisherStates(Message, frozen=True, array_like=True, tag=54, gc=False):

@@ -41,7 +41,7 @@ from cluster.messages import (
 )
 from cluster.view import View
 from cluster.view.routing import exit_point_of
-from tests.unit.exit_point.test_exit_point import Found, result, rows_of, run
+from tests.unit.exit_point.test_exit_point import PUBLISHER, Found, result, rows_of, run
 from tests.unit.views import prepare, view
 
 CLIENT = client_key(0, 1)
@@ -148,6 +148,13 @@ class Bench:
 
 
 # Matchers change ---------------------------------------------------------------------------------------------------
+
+
+def state(publisher: str, instance: int, released: int, *more: int, first: int = 1) -> PublisherState:
+    """Return what is handed over for a publisher whose last run came from `run`."""
+    return PublisherState(
+        publisher, instance, released, *more, first=first, accepted_us=5, accepted=released, accepted_by=PUBLISHER
+    )
 
 
 def test_where_matchers_change_a_stream_waits_for_its_own_former_one() -> None:
@@ -268,8 +275,8 @@ def test_what_is_known_of_publishers_that_move_is_copied_first() -> None:
     out = bench.begin()
     assert out[-1] == Send(COORDINATOR_PEER, Ready(2, 0, 0))
     assert sorted((one.peer.slot, one.message) for one in out[:-1] if isinstance(one, Send)) == [
-        (1, PublisherStates(2, [PublisherState(goes, 1, 5, 0, accepted_us=5, accepted=5)], False)),
-        (2, PublisherStates(2, [PublisherState(other, 1, 2, 0, accepted_us=5, accepted=2)], False)),
+        (1, PublisherStates(2, [state(goes, 1, 5, 0)], False)),
+        (2, PublisherStates(2, [state(other, 1, 2, 0)], False)),
     ]
     assert bench.begin() == [], "once"
 
@@ -312,9 +319,7 @@ def test_what_has_changed_since_the_copy_follows_and_the_last_word_waits_for_the
     client = client_key(0, 77)
     assert out == [
         Send(Peer(CONNECTION_POINT, 0), Acknowledge([(client, 3, [])], [(0, 0, 0)], 1)),
-        Send(
-            Peer(EXIT_POINT, 1), PublisherStates(2, [PublisherState(goes, 1, 3, 0, accepted_us=5, accepted=3)], False)
-        ),
+        Send(Peer(EXIT_POINT, 1), PublisherStates(2, [state(goes, 1, 3, 0)], False)),
         Send(Peer(CONNECTION_POINT, 0), EpochEnd(2)),
     ], "acknowledgements before, what was known already not again"
     out = bench.tell(Peer(CONNECTION_POINT, 0), EpochEnded(2))
@@ -348,7 +353,7 @@ def test_a_follower_knows_what_no_record_of_the_output_has_told_of() -> None:
     assert (
         Send(
             Peer(EXIT_POINT, 2),
-            PublisherStates(2, [PublisherState(goes, 1, 5, 2, 4, first=3, accepted_us=5, accepted=5)], False),
+            PublisherStates(2, [state(goes, 1, 5, 2, 4, first=3)], False),
         )
         in out
     )
@@ -429,10 +434,7 @@ def test_the_former_exit_point_tells_its_follower_and_ends_when_it_owes_nothing(
     bench.begin()
     bench.end(1)
     out = bench.end(0, 4)
-    assert (
-        Send(Peer(EXIT_POINT, 2), PublisherStates(2, [PublisherState(goes, 1, 3, 3, accepted_us=5, accepted=3)], False))
-        in out
-    )
+    assert Send(Peer(EXIT_POINT, 2), PublisherStates(2, [state(goes, 1, 3, 3)], False)) in out
     assert ENDED not in bench.tell(Peer(CONNECTION_POINT, 0), EpochEnded(2))
     assert bench.tell(COORDINATOR_PEER, Commit(2)) == []
     client = client_key(0, 77)
@@ -451,9 +453,7 @@ def test_a_run_that_waits_since_before_the_change_has_its_place_at_the_follower(
     bench.prepare()
     bench.begin()
     bench.end(1)
-    assert Send(
-        Peer(EXIT_POINT, 2), PublisherStates(2, [PublisherState(goes, 1, 1, 1, accepted_us=5, accepted=1)], False)
-    ) in bench.end(0, 2)
+    assert Send(Peer(EXIT_POINT, 2), PublisherStates(2, [state(goes, 1, 1, 1)], False)) in bench.end(0, 2)
 
 
 def test_in_an_abort_publishers_stay_where_they_are() -> None:

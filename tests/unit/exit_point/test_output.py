@@ -96,11 +96,11 @@ def written(append: AppendOutput) -> list[tuple[str, int, bytes, list[int]]]:
     ]
 
 
-def test_acceptance_times_go_back_only_after_an_acknowledgement() -> None:
+def test_acceptance_times_go_back_only_with_a_clock() -> None:
     bench = Bench()
     retransmitted, former_copy, clock_set_back = (
-        msgspec.structs.replace(run("a", sequence), time_us=time_us, settled=settled)
-        for sequence, time_us, settled in ((6, 900, 5), (7, 800, 0), (8, 100, 6))
+        msgspec.structs.replace(run("a", sequence, client=client), time_us=time_us)
+        for sequence, time_us, client in ((6, 900, BOB), (7, 800, ANN), (8, 100, BOB))
     )
     bench.join(result([retransmitted, former_copy, clock_set_back], {at: {ANN: [1]} for at in range(3)}))
     (append,), (deliver,) = bench.take(AppendOutput), bench.sent(Deliver)
