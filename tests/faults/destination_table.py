@@ -100,6 +100,6 @@ async def check_cell(open_row, fault):
         assert sorted(row.dead_letters()) == dead
         assert set(stored) <= set(range(script.readings)) - set(dead)
         assert bool(row.dropped()) == (fault == "overflowing")
-        assert causes() == ({"lost"} if dead or row.dropped() else set())
+        await until(lambda: causes() == ({"lost"} if dead or row.dropped() else set()))  # the status follows the disk
         if row.is_exactly_once or fault not in ("not_answering", "hanging"):
             assert len(stored) == len(set(stored)), stored

@@ -259,7 +259,7 @@ def change_numbers_again(replace: Replace) -> None:
 # Duplicates
 
 
-@mutant("a connection point forgets in a recovery what it has delivered", seeds=40, scenario="crash_all")
+@mutant("a connection point forgets in a recovery what it has delivered", seeds=120, scenario="crash_all")
 def watermarks_not_kept(replace: Replace) -> None:
     original = ViewChanges.recover
 

@@ -105,7 +105,7 @@ KNOWN = {
     "version-ignored": 99,
     "versions-not-asked": 12,
     "void-accepted": 1,
-    "watermarks-not-kept": 24,
+    "watermarks-not-kept": 48,
     "withdrawn-stays-on-disk": 32,
     "written-again": 0,
     "zombie-at-the-exit-point": 3,
