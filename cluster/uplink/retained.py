@@ -41,12 +41,17 @@ class RetainedValues:
         is_new = store.load("state") is None
         self._known, source.owes_retained = self._record = self._saved or ("", is_new)
         self._lacks_fingerprints = self._saved is None and not is_new
+        self._is_first_contact = not self._known
+        """Whether no connection to the destination has ended since the outbox has had fingerprints."""
         self._is_lost = False
         self._new_id = ""
         """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
 
     def lose(self, state_id: str) -> None:
         """Record that the destination, which now has this id or an unknown one, has lost its retained values."""
+        if self._is_first_contact:  # the loss came earlier, so the destination has whatever has a fingerprint
+            self._source.request_retained()
+            return
         is_rebuilt = bool(state_id) and (state_id != self._known or state_id == self._new_id)  # which `follow` handles
         self._is_lost, self._new_id = self._is_lost or not is_rebuilt, ""
 
@@ -55,6 +60,7 @@ class RetainedValues:
         if self._lacks_fingerprints:
             self._add_fingerprints(numbered, running_us)
         destination = self._destination
+        self._is_first_contact &= destination.is_open or not self._known
         peer = (destination.state_id or "mqtt") if destination.is_open else self._known
         if self._known and (peer != self._known or destination.has_lost_session):
             self._is_lost, self._new_id = True, peer

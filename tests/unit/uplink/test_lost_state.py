@@ -45,7 +45,8 @@ def test_a_rebuilt_destination_gets_each_retained_value_once_and_a_restart_repea
         assert len(site.retained()) == 2
 
 
-def test_values_that_wait_in_an_older_outbox_reach_a_rebuilt_destination_once():
+@pytest.mark.parametrize("is_noticed_late", [False, True])
+def test_values_that_wait_in_an_older_outbox_reach_a_rebuilt_destination_once(is_noticed_late):
     site = with_setpoints()
     site.process.cut()
     retain(site, "b", b"waiting")
@@ -54,6 +55,8 @@ def test_values_that_wait_in_an_older_outbox_reach_a_rebuilt_destination_once():
     site.run()
     site.process.store._database.executescript("DELETE FROM retained; DELETE FROM state WHERE name = 'destination'")
     site.process.restart()
+    if is_noticed_late:
+        site.reconnect()
     site.process.machine.retained.lose("")
     site.reconnect()
     assert sorted(payloads(site)) == [b"a", b"waiting"]
