@@ -27,8 +27,7 @@ from cluster.readings import FORMATS, CityGenerator, MadridYear, Readings, Readi
 from cluster.readings.generator import last_year
 from cluster.readings.ordering import by_time
 from cluster.readings.source import TROUBLES_KEPT, Publication
-from cluster.readings.tabular import CsvFile
-from cluster.readings.times import Times, refusing_serial_dates, survey_times
+from cluster.readings.times import Times, survey_times
 from cluster.timestamps import ORDERS
 
 BAR_STEPS = 1_000
@@ -127,8 +126,6 @@ def replay(
     times = None if speed is None else scan_times(readings, time_attribute, dates)
     if speed is not None and times is not None and times.count:
         click.echo(describe_pace(times, speed), err=True)
-    # Without a scan, the sinks and charts would date a spreadsheet's rows in 1970.
-    rows = refusing_serial_dates(readings, time_attribute) if times is None and type(readings) is CsvFile else readings
     outcome = ReplayOutcome()
 
     async def publish(_: object) -> None:
@@ -138,7 +135,7 @@ def replay(
             def done() -> float:
                 return outcome.handed / total if total else readings.fraction
 
-            ordered = rows if times is None or times.ascending else by_time(readings, times.at)
+            ordered = readings if times is None or times.ascending else by_time(readings, times.at)
             shown = _shown(_counted(ordered, outcome), done, limit, lambda steps: bar.update(steps))
             source = shown if speed is None else paced(shown, speed, (times or Times(time_attribute, dates)).at)
             async with connected(client) as connection:

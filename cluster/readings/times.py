@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from itertools import chain, islice
+from itertools import chain
 from typing import Final
 
 from cluster.language.normal import Value
@@ -118,16 +118,6 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
     if times.form == "seconds" and serial_date_hint(times.last) and (hint := serial_date_hint(times.first)):
         raise ReadingsError(f"{attribute} is {hint}")
     return times
-
-
-def refusing_serial_dates(publications: Iterable[Publication], attribute: str) -> Iterator[Publication]:
-    """Return the readings. Raises ReadingsError at once if the first is dated by a spreadsheet's serial date."""
-    rest = iter(publications)
-    first = list(islice(rest, 1))
-    for one in first:
-        if hint := serial_date_hint(one.get(name := spelled_as_in(one, attribute))):
-            raise ReadingsError(f"{name} is {hint}. If it is no date, name another column as --time-attribute")
-    return chain(first, rest)
 
 
 def spelled_as_in(publication: Publication, attribute: str) -> str:

@@ -523,16 +523,6 @@ def test_replay(broker: FakeBroker, tmp_path: Path) -> None:
     assert len(broker.published) == 5
 
 
-def test_replay_refuses_serial_dates(broker: FakeBroker, tmp_path: Path) -> None:
-    path = tmp_path / "a.csv"
-    path.write_text("Time,no2\n46095.41,45\n46095.45,46\n")
-    result = kittiwake("replay", str(path))
-    assert (result.exit_code > 0, broker.published) == (True, [])
-    assert "2026-03-14 in a spreadsheet" in result.stderr
-    assert kittiwake("replay", str(path), "--time-attribute", "no2").exit_code == 0
-    assert len(broker.published) == 2
-
-
 def test_replay_counts_refusals(broker: FakeBroker, tmp_path: Path) -> None:
     broker.refuse = lambda attributes: "too wide" if attributes["n"] == 1 else None
     broker.reject = lambda attributes: "too odd" if attributes["n"] == 2 else None
