@@ -13,6 +13,7 @@ from actors.commands.failures import CommandFailure, show_filter_error
 from actors.commands.running import run
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.config import Config
+from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, tree_of_normal
@@ -56,7 +57,7 @@ def verdicts(
     if user.disabled:
         found.append(Verdict(False, f"no: {name} is disabled"))
     if publish is not None:
-        found.append(_publishes(permission, _packed(publish, "--publish", config)))
+        found.append(_publishes(permission, _packed(publish, "--publish", config), config))
     if receive is not None:
         admits = permission.admits(_packed(receive, "--receive", config))
         found.append(Verdict(admits, "yes" if admits else f"no: receive is {permission.receives}"))
@@ -73,9 +74,9 @@ def verdicts(
     return found
 
 
-def _publishes(permission: Permission, payload: bytes) -> Verdict:
+def _publishes(permission: Permission, payload: bytes, config: Config) -> Verdict:
     try:
-        written = permission.published(payload)
+        written = permission.published(payload, payload_reader(config))
     except NotPermittedError as error:
         reason = str(error)
         return Verdict(False, f"no: publish is {permission.publishes}" if "permission" in reason else f"no: {reason}")

@@ -31,12 +31,14 @@ from cluster.language.tree import (
     Tree,
     all_of,
     any_of,
+    attributes_of,
     comparison,
     member_of,
 )
 from cluster.messages import Definition
 from cluster.past import split_past
 from cluster.wire.frames import Define
+from cluster.wire.reserved import check_tested
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
     PER_SEPARATOR,
@@ -194,7 +196,9 @@ def check_subscription(definition: Definition, limits: FilterLimits) -> None:
     """
     if definition.receives == "none":
         raise FilterNotPermittedError("never true: this user receives nothing")
-    if definition.receives == UNRESTRICTED and not definition.of:
+    if definition.receives != UNRESTRICTED:
+        check_tested(attributes_of(tree_of_text(definition.filter, WIDEST_LIMITS)))
+    elif not definition.of:
         return
     try:
         normal_form(_narrowed(definition), limits)

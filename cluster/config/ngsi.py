@@ -12,8 +12,6 @@ from cluster.config.listeners import TlsFiles
 SERVER_CLIENT_ID = "kittiwake/ngsi"
 RECORD_KEY_PREFIX = "ngsi#"
 """The prefix of the replacing keys under which the NGSI server retains its entities and subscriptions."""
-RECORD_ATTRIBUTES = frozenset({"ngsi.subscription", "ngsi.writer"})
-"""The attributes of the publications in which the NGSI server keeps its own state. Filters must name them."""
 
 
 class NgsiSettings(Settings, frozen=True):

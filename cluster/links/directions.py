@@ -32,7 +32,7 @@ from cluster.uplink.reading import Reading
 from cluster.uplink.source import WANTED, SubscribingSource
 from cluster.users.names import INTERNAL_USER
 from cluster.wire import frames
-from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, origin_attributes
+from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, write_origin
 from cluster.wire.results import PUBLISHER_PREFIX
 
 NOT_FORWARDED: Final[Tree] = kind_test(ORIGIN_CLUSTER, "missing")
@@ -174,7 +174,7 @@ class Link:
             return None if _has_left(reading, self.cluster) else reading
 
         def stamp(reading: Reading) -> None:
-            reading.attributes[ORIGIN_CLUSTER] = _claimed_origin(reading) or f"mqtt:{self.name}"
+            write_origin(reading.attributes, Origin(_claimed_origin(reading) or f"mqtt:{self.name}"))
 
         options = self.options
         topics = options.back_topics if is_back else options.topics
@@ -193,8 +193,7 @@ class Link:
         origin = Origin(self.cluster, time=reading.time_us / 1e6)
         if reading.publisher:
             origin = origin._replace(publisher=reading.publisher, instance=reading.instance, sequence=reading.sequence)
-        for name, value in origin_attributes(origin).items():
-            reading.attributes.setdefault(name, value)
+        write_origin(reading.attributes, origin)
 
     def _source(self, scope: Tree, always: list[Tree]) -> Source:
         client_id, also = f"/link/to/{self._short_name}", [_text(one) for one in always]

@@ -18,8 +18,9 @@ from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST
 from cluster.ngsi.changes import Change, Update, apply, same
 from cluster.ngsi.entity import Attribute, Entity, default_type
 from cluster.ngsi.errors import NgsiError
-from cluster.ngsi.location import point_of
+from cluster.ngsi.location import point_of, positions_of
 from cluster.ngsi.subscription import Subscription
+from cluster.payloads.reader import PayloadReader
 from cluster.users.permission import Permission
 from cluster.users.publishing_rights import decode_values
 from cluster.wire.frames import KEY_BYTES
@@ -91,6 +92,14 @@ def _scalars(name: str, value: object) -> Iterator[tuple[str, object]]:
         yield name, value
 
 
+def _alternatives(entity: Entity) -> Iterator[dict[str, Any]]:
+    """Yield the values that NGSI clients see, and that `flat_values` may have omitted or hidden behind others."""
+    objects = [(name, one.value) for name, one in entity.attributes.items() if isinstance(one.value, dict)]
+    yield dict(member for name, value in objects for member in _scalars(name, value))
+    for location in entity.locations:
+        yield from ({"lat": lat, "lon": lon} for lat, lon in positions_of(location.type, location.value))
+
+
 def may_read(permission: Permission, entity: Entity) -> bool:
     return permission.unrestricted_receive or permission.admits(_pack(flat_values(entity)))
 
@@ -100,11 +109,16 @@ def may_change(permission: Permission, entity: Entity) -> bool:
     return permission.unrestricted_publish or permission.may_replace(_pack(flat_values(entity)))
 
 
-def apply_as(permission: Permission, entity: Entity, update: Update, now_us: int) -> tuple[Change | None, list[str]]:
-    """Like `apply`, but authorise the result, and write the values of the role's `set` into it."""
+def apply_as(
+    permission: Permission, payloads: PayloadReader, entity: Entity, update: Update, now_us: int
+) -> tuple[Change | None, list[str]]:
+    """Like `apply`, but authorise the result under the cluster's payload rules, and write the role's `set` into it."""
     change, skipped = apply(entity, update, now_us)
-    if change is not None and not permission.unrestricted_publish:
-        forced = _forced_attributes(permission, change.entity)
+    if change is not None and permission.user and change.alteration != "entityDelete":
+        try:
+            forced = _forced_attributes(permission, payloads, change.entity)
+        except NotPermittedError as error:
+            raise NgsiError(str(error), "Forbidden") from None
         if forced and update.action == "delete":
             raise NgsiError(f"permission: this user cannot delete the attribute {min(forced)}", "Forbidden")
         if forced:
@@ -112,18 +126,21 @@ def apply_as(permission: Permission, entity: Entity, update: Update, now_us: int
     return change, skipped
 
 
-def _forced_attributes(permission: Permission, entity: Entity) -> dict[str, Attribute]:
+def _forced_attributes(permission: Permission, payloads: PayloadReader, entity: Entity) -> dict[str, Attribute]:
     values = flat_values(entity)
-    try:
-        published = decode_values(permission.published(_pack(values)))
-    except NotPermittedError as error:
-        raise NgsiError(str(error), "Forbidden") from None
+    if not permission.must_check(packed := _pack(values)):
+        return {}
+    published = decode_values(permission.published(packed, payloads))
+    if removed := values.keys() - published.keys():
+        raise NotPermittedError(f"permission: the name {min(removed)} is reserved")
+    if not permission.unrestricted_publish:
+        permission.check_alternatives(published, _alternatives(entity))
     forced = {}
     for name, value in published.items():
         if name in values and same(value, values[name]):
             continue
         if name in ("id", "type") or "." in name:
-            raise NgsiError(f"permission: this user publishes only entities whose {name} is {value!r}", "Forbidden")
+            raise NotPermittedError(f"permission: this user publishes only entities whose {name} is {value!r}")
         given = entity.attributes.get(name, Attribute("", None))
         forced[name] = replace(given, type=default_type(value), value=value)
     return forced

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cluster.config.ngsi import RECORD_ATTRIBUTES, SERVER_CLIENT_ID
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.filter import Filter
 from cluster.language.holds import normal_matches
 from cluster.language.normal import conjunctions_naming
@@ -17,15 +17,15 @@ from cluster.language.text import tree_of_text
 from cluster.output import evaluate
 from cluster.output.reader import Log
 from cluster.output.rows import attributes_of
+from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_PREFIX
 
 
 def subscribed_rows(filter: Filter, batch: pa.RecordBatch) -> evaluate.Truth:
     """Return a mask of the rows that a subscription with this filter would receive.
 
-    A condition's result must match an `or` branch that requires the attribute `condition`, and a record of the NGSI
-    server one that requires the record's attribute. The results of shared rules belong to the subscribers of those
-    rules, and match no filter.
+    A condition's result must match an `or` branch that requires the attribute `condition`. The results of shared
+    rules belong to the subscribers of those rules, and the NGSI server's records to that server. Those match no filter.
     """
 
     def published_by(prefix: str) -> evaluate.Truth:
@@ -43,7 +43,7 @@ def subscribed_rows(filter: Filter, batch: pa.RecordBatch) -> evaluate.Truth:
     require(NAME_ATTRIBUTE, published_by(PUBLISHER_PREFIX))
     from_ngsi = np.asarray(pc.equal(batch.column("publisher"), SERVER_CLIENT_ID), np.bool_)
     for name in RECORD_ATTRIBUTES if from_ngsi.any() else ():
-        require(name, from_ngsi & evaluate.true_rows(tree_of_text(f"exists {name}"), batch))
+        rows &= ~(from_ngsi & evaluate.true_rows(tree_of_text(f"exists {name}"), batch))
     return rows
 
 

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from cluster.config.ngsi import RECORD_ATTRIBUTES
 from cluster.language.normal import AnyAtom, Conjunction, GeoAtom, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
 from cluster.reading_time import EDGE_TIME
@@ -22,6 +21,7 @@ from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
+from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retention_of, take_removal
 
 TOPIC = "topic"

@@ -17,6 +17,7 @@ import yaml
 
 from cluster.errors import ConfigError
 from cluster.users.document import FILE_BYTES, User
+from cluster.users.template import OWN_TOPICS
 from cluster.yaml_lines import Lines, tidied
 
 STANDARD_ROLES: Final = """\
@@ -28,8 +29,12 @@ NEW_FILE: Final = f"""\
 # Who may use this broker, and for what. `kittiwake user` adds and changes users; roles are written here.
 # A change holds as soon as the file is saved.
 {STANDARD_ROLES}
-  # For `kittiwake edge`, which receives the topics below its user's name, and for `kittiwake link`:
-  edge: {{publish: all, receive: 'topic starts_with "{{user}}/"', carry: true, interest: filter}}
+  # For `kittiwake edge`, which has the topics below its user's name (its `prefix`), and for `kittiwake link`:
+  edge:
+    publish: {OWN_TOPICS}
+    receive: topic starts_with "{{user}}/"
+    carry: true
+    interest: filter
   link: {{publish: all, receive: none, carry: true, interest: filter}}
   # A permission can be a filter, in which {{user}} is the user's name:
   # sensor: {{set: {{station: "{{user}}"}}, publish: kind == "air", receive: none}}

@@ -9,9 +9,9 @@ A user with a `receive` filter gets the results of conditions that run under exa
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -35,15 +35,17 @@ from cluster.users.template import (
     CLIENT,
     NO_ATTRIBUTES,
     NONE,
+    OWN_TOPICS,
     USER,
     Attributes,
     attributes_in,
     filled,
     filled_value,
+    strings_in,
     tree_of,
     unfilled,
 )
-from cluster.wire.origin import PACKED_ORIGIN_CLUSTER
+from cluster.wire.reserved import check_tested, markers_of
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 from cluster.wire.split import READINGS, readings_in
 
@@ -76,7 +78,7 @@ class Permission:
     """
 
     __slots__ = (
-        *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
+        *("_given", "_markers", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
     )
@@ -106,7 +108,9 @@ class Permission:
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
         self.results = ResultGrants(self._receive, self.receives)
         self.unrestricted_receive = self._receive == EVERYWHERE
-        self.unrestricted_publish = publish == EVERYWHERE and not values
+        self.unrestricted_publish = self._rights.is_unrestricted
+        # The cluster's own clients write the reserved names, and without users nothing tells other clients from them.
+        self._markers = () if user in ("", INTERNAL_USER) else markers_of(self._rights.reserved)
 
     @property
     def receive_form(self) -> NormalForm:
@@ -134,7 +138,8 @@ class Permission:
         if self._receive_tree is None:
             raise FilterNotPermittedError("never true: this user receives nothing")
         permitted = self._receive_tree
-        asks_for_results = NAME_ATTRIBUTE in attributes_of(wanted)
+        check_tested(tested := attributes_of(wanted))
+        asks_for_results = NAME_ATTRIBUTE in tested
         if self.defines != NONE and asks_for_results:
             permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self._scope)))
         try:
@@ -208,13 +213,22 @@ class Permission:
         Raises:
             NotPermittedError: The role does not allow the publication.
         """
-        if not self.must_check(payload):
+        if self.unrestricted_publish and not self.must_check(payload):
             return payload
         return self._rights.published(payload, payloads, is_mqtt=is_mqtt)
 
     def must_check(self, publications: bytes) -> bool:
         """Return whether `published` could change or refuse any of these concatenated publications."""
-        return not self.unrestricted_publish or (not self.carries and PACKED_ORIGIN_CLUSTER in publications)
+        if not self.unrestricted_publish:
+            return True
+        for marker in self._markers:  # noqa: SIM110 - this loop is hot, and `any`, `in` and a regex are all slower
+            if publications.find(marker) >= 0:
+                return True
+        return False
+
+    def check_alternatives(self, values: Mapping[str, Any], alternatives: Iterable[Mapping[str, Any]]) -> None:
+        """Raise NotPermittedError unless a publication is also permitted with each set of other values that it has."""
+        self._rights.check_alternatives(values, alternatives)
 
     def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
         """Rewrite the key of a retained publication so that it cannot replace another user's retained message.
@@ -263,9 +277,15 @@ def attribute_warnings(document: UsersDocument) -> list[str]:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return warnings about roles that can see rule results computed from readings that they may not see."""
+    """Return warnings about gateways that can publish on each other's topics, and about too wide grants of results."""
     warnings = []
     for name, role in roles.items():
+        has_own_topics = any(one.startswith(f"{USER}/") for one in strings_in(role.receive))
+        if role.carry and has_own_topics and tree_of(role.publish) == tree_of(ALL) and "topic" not in role.set:
+            warnings.append(
+                f"roles.{name}.publish lets each gateway replace the readings of the others, and command their "
+                f"devices. To restrict it: publish: '{OWN_TOPICS}', and give each gateway its user's name as `prefix`"
+            )
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
         _, form, _ = _of_user(role.receive, USER, CLIENT, unfilled(role.receive))
         granted = [one for one in unrestricted_grants(form) if USER not in one and not attributes_in([one])]

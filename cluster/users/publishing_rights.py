@@ -2,6 +2,7 @@
 
 They apply to every part of a publication that subscribers see:
 
+    reserved names    are refused or removed for every role (`wire/reserved.py`).
     attributes        `set` overwrites the client's values, then the filter is evaluated. The map is re-encoded, so
                       that a duplicate key cannot preserve an overwritten value.
     JSON payloads     receive the values of `set` and keep their structure (`payload_binding.py`).
@@ -18,7 +19,7 @@ such reading.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import product
 from math import prod
@@ -40,8 +41,8 @@ from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import short_text
 from cluster.users.payload_binding import Stated, add_stated, stated_values, with_values
 from cluster.wire.content import Content, content_attributes, take_content
-from cluster.wire.origin import ORIGIN_CLUSTER
-from cluster.wire.results import HIDDEN, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
+from cluster.wire.reserved import CARRIED, INTERNAL, REMOVED
+from cluster.wire.results import HIDDEN
 from cluster.wire.split import is_reading_payload, is_split, readings_in, split_message
 
 EVERYWHERE: Final[NormalForm] = ((),)
@@ -67,7 +68,7 @@ class PublishingRights:
 
     __slots__ = (
         *("_carries", "_form", "_packed", "_set", "_tested", "_text"),
-        *("_topic", "_topic_form", "_user", "_written"),
+        *("_topic", "_topic_form", "_user", "_written", "is_unrestricted", "reserved"),
     )
 
     def __init__(self, user: str, form: NormalForm, text: str, values: Mapping[str, Any], *, carries: bool) -> None:
@@ -81,6 +82,8 @@ class PublishingRights:
         self._form = form
         self._text = text
         self._set = values
+        self.is_unrestricted = form == EVERYWHERE and not values
+        self.reserved = INTERNAL if carries else INTERNAL | CARRIED.difference(values)
         self._packed = {name: msgspec.Raw(_encode(value)) for name, value in values.items()}
         # The topic is not part of the payload, so it is not written there.
         self._written = {name: value for name, value in values.items() if name != _TOPIC}
@@ -101,7 +104,11 @@ class PublishingRights:
             raise NotPermittedError(f"malformed: {error}") from error
         if is_mqtt and is_split(publication):
             return self._bound_split(values, payloads)
-        self._check_reserved(own)
+        if not self.reserved.isdisjoint(own):
+            self._remove_reserved(values, payloads)
+            own = {name: one for name, one in own.items() if name in values}
+        if self.is_unrestricted:
+            return _encode(own)
         is_derived = is_mqtt or self._carries
         content = take_content(values) if is_derived or is_topic(values.get(_TOPIC)) else None
         # An uplink or the HTTP API sends a split message's readings singly, and their rule cannot read them again.
@@ -124,22 +131,34 @@ class PublishingRights:
         self._check_topic(values, payloads)
         return _encode(own | self._packed)
 
-    def _check_reserved(self, names: Container[str]) -> None:
-        if SCOPE_ATTRIBUTE in names or SHARED_ATTRIBUTE in names:
-            raise NotPermittedError(f"permission: {SCOPE_ATTRIBUTE} and the like are written by conditions alone")
-        if ORIGIN_CLUSTER in names and not self._carries and ORIGIN_CLUSTER not in self._set:
-            raise NotPermittedError(f"permission: only a role with `carry: true` publishes {ORIGIN_CLUSTER}")
+    def _remove_reserved(self, values: dict[str, Any], payloads: PayloadReader) -> None:
+        """Remove the reserved attributes and record their loss, or raise NotPermittedError if that is not allowed."""
+        for name in sorted(self.reserved.intersection(values), key=lambda one: (one in REMOVED, one)):
+            owner = "a role with `carry: true`" if name in CARRIED else "the cluster"
+            if name not in REMOVED:
+                raise NotPermittedError(f"permission: only {owner} publishes {name.lstrip(HIDDEN)}")
+            del values[name]
+            skip = name, f"reserved for {owner}"
+            payloads.losses.record_skipped(str(values.get(_TOPIC, "")), self._user, 1, [skip])
 
     def _check(self, values: Mapping[str, Any]) -> None:
         if self._form != EVERYWHERE and not normal_matches(self._form, values):
             raise NotPermittedError(f"permission: this user publishes only {self._text}")
 
+    def check_alternatives(self, values: Mapping[str, Any], alternatives: Iterable[Mapping[str, Any]]) -> None:
+        for other in alternatives:
+            if false := [name for name, value in self._written.items() if other.get(name, value) != value]:
+                raise NotPermittedError(f"permission: the message has another {false[0]}, which cannot be replaced")
+            if tested := {name: other[name] for name in self._tested if name in other}:
+                self._check({**values, **tested})
+
     def _bound_split(self, attributes: dict[str, Any], payloads: PayloadReader) -> bytes:
         readings, content = list(map(dict, readings_in(attributes))), take_content(attributes)
         assert content is not None, "a split message without a content"
         for values in readings:
-            self._check_reserved(values)
-        content, readings = self._bound(content, readings, payloads)
+            self._remove_reserved(values, payloads)
+        if not self.is_unrestricted:
+            content, readings = self._bound(content, readings, payloads)
         topic = str(readings[0][_TOPIC])
         message = split_message(content, topic, readings, payloads.string_bytes, payloads.space_bytes(topic, b""))
         if message is None:
@@ -196,7 +215,7 @@ class PublishingRights:
                 raise NotPermittedError("permission: the values that the role sets change the number of readings")
             readings = [payloads.attributes_again(*message)]  # an SDK publication is never split
         for values in readings:
-            self._check_reserved(values.keys() - self._set.keys())  # the client's attributes need not have shown them
+            self._remove_reserved(values, payloads)  # the client's attributes need not have shown them
         fits = count > 1 or encoded_bytes(readings[0]) <= payloads.space_bytes(topic, content.payload)
         return readings if fits else [{_TOPIC: topic}]
 

@@ -44,6 +44,8 @@ CLIENT: Final = "{client}"
 BRACE: Final = "{{}"
 ALL: Final = "all"
 NONE: Final = "none"
+OWN_TOPICS: Final = f'topic starts_with "{USER}/" or missing topic'
+"""The publish filter of a gateway."""
 CONJUNCTIONS: Final = 16
 """The default maximum number of OR branches in a role's filter.
 

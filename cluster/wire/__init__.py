@@ -5,6 +5,7 @@ content      the opaque payload and MQTT properties that a publication carries b
 split        an MQTT message together with the readings into which it is split
 compression  the compressed Publish frames of a connection
 origin       where a publication that a link has forwarded was first published
+reserved     the attribute names that clients may not publish
 results      how the result of a defined condition is encoded as attributes
 retention    how an uplink learns that a publication is retained or withdrawn
 dead_letters the JSON lines of a dead-letter file

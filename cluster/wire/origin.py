@@ -4,7 +4,7 @@ A link adds the `origin.*` attributes once, in the cluster where the publication
 publication that has `origin.cluster`, which keeps publications from looping.
 
 Only `origin.cluster` is reserved. Applications may use the other names for their own purposes, such as `origin.time`
-for a departure time, and a link then leaves their values unchanged.
+for a departure time. A link keeps such a value only if its type shows that it is not the link's.
 """
 
 from __future__ import annotations
@@ -13,8 +13,6 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 ORIGIN_CLUSTER: Final = "origin.cluster"
-PACKED_ORIGIN_CLUSTER: Final = ORIGIN_CLUSTER.encode()
-"""An encoded publication that lacks these bytes has no origin."""
 
 
 class Origin(NamedTuple):
@@ -44,6 +42,16 @@ def link_id(cluster: str) -> str:
 def origin_attributes(origin: Origin) -> dict[str, Any]:
     """Encode an origin as attributes."""
     return {name: value for name, value in zip(ORIGIN_NAMES, origin, strict=True) if value is not None}
+
+
+def write_origin(attributes: dict[str, Any], origin: Origin) -> None:
+    """Add an origin to a publication, and remove the publisher's own values that could be taken for a part of it."""
+    for name, kind in zip(ORIGIN_NAMES, _TYPES, strict=True):
+        if type(attributes.get(name)) in ((int, float) if kind is float else (kind,)):
+            del attributes[name]
+    for name, value in origin_attributes(origin).items():
+        attributes.setdefault(name, value)
+    attributes[ORIGIN_CLUSTER] = origin.cluster
 
 
 def origin_of(attributes: Mapping[str, Any]) -> Origin | None:

@@ -152,15 +152,15 @@ async def test_entities_are_publications_for_other_subscribers(api, hook, broker
 
 
 @scenario
-async def test_the_servers_records_reach_only_filters_that_name_them(api, hook, broker):
-    texts = {"true": 0, "missing a": 0, "exists ngsi.subscription or exists id": 1}
+async def test_the_servers_records_reach_no_other_client(api, hook, broker):
+    texts = "true", "missing a", "exists ngsi.subscription or exists id"
     async with connect(broker.url) as client:
         streams = [await client.subscribe(text, initial="valid") for text in texts]
         await api.subscribe(hook.url)
         await api.upsert("last", note="ngsi.writer")
-        for stream, records in zip(streams, texts.values(), strict=True):
-            assert [(await anext(stream)).attributes.get("id") for _ in range(records + 1)][records] == "last"
-        for text, count in (("true", 1), ("ngsi.writer is string", 1)):
+        for stream in streams:
+            assert (await anext(stream)).attributes.get("id") == "last"
+        for text, count in (("true", 1), ("ngsi.writer is string", 0)):
             assert len(await (await client.subscribe(text, initial="valid")).caught_up()) == count
 
 
@@ -168,7 +168,7 @@ def test_the_output_and_the_console_hide_the_servers_records_too():
     records = [{"ngsi.writer": True}, {"ngsi.subscription": "1:x"}, {"id": "a"}]
     rows = [Row(n, 1, SERVER_CLIENT_ID, 1, n, None, 0, 0, one, [], []) for n, one in enumerate(records)]
     (batch,) = table_of(0, rows).to_batches()
-    for text, expected in (("true", [False, False, True]), ("exists ngsi.writer or missing a", [True, False, True])):
+    for text, expected in (("true", [False, False, True]), ("exists ngsi.writer or missing a", [False, False, True])):
         assert subscribed_rows(parse(text), batch).tolist() == expected
         assert [SeenPublication(one, SERVER_CLIENT_ID).reaches(parse(text).attributes) for one in records] == expected
 
@@ -183,8 +183,8 @@ async def test_a_second_server_takes_over_with_all_entities(api, hook, broker):
     before = await api.ok("GET /v2/entities?attrs=*,dateCreated,dateModified&metadata=dateModified")
     assert len(before[0]) == 56
     async with connect(broker.url) as client:  # only the server's own publications are entities
-        forged = (await (await client.subscribe('id == "kept"', initial="valid")).caught_up())[0].attributes
-        await client.publish({"ngsi.change": forged["ngsi.change"].replace("kept", "fake")}, valid_for=60)
+        forged = (await api.server.subscriptions.storage.load("ngsi.change"))[0]
+        await client.publish({"ngsi.change": forged.replace("kept", "fake")}, valid_for=60)
     async with ngsi_api(broker.config) as second:
         assert await second.ok("GET /v2/entities?attrs=*,dateCreated,dateModified&metadata=dateModified") == before
         assert await ids(second, "", Fiware_Service="s" * 50) == ["i" * 256]

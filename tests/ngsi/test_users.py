@@ -112,10 +112,10 @@ def test_other_users_can_neither_read_credentials_nor_change_the_records(tmp_pat
                 custom = {"httpCustom": {"url": f"{hook.url}/s3cret", "headers": {"X-Key": "s3cret"}}}
                 path = await api.subscribe(None, headers=three, notification=custom)
                 await api.upsert("R1", headers=maria, district=2)
+                assert "s3cret" not in str(await api.server.subscriptions.storage.load("ngsi.subscription"))
             everything = "exists id or exists ngsi.writer or exists ngsi.subscription"
             records = await (await client.subscribe(everything, initial="valid")).caught_up()
-            assert len(records) == 3
-            assert not any(b"s3cret" in one.payload for one in records)
+            assert [one.attributes["id"] for one in records] == ["R1"]
             for key in ("ngsi#writer", f"ngsi#subscription#{path[-24:]}", "ngsi##/#Room#R1"):
                 with pytest.raises(KittiwakeError, match="may not replace"):
                     await client.unpublish(key=key)

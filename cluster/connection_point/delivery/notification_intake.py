@@ -28,6 +28,7 @@ from cluster.connection_point.rules.conditions.audience import (
     has_results,
     needs_addressing,
     takes_results_only,
+    without_internal,
 )
 from cluster.connection_point.rules.folds import Folds
 from cluster.connection_point.state.clock import Clock
@@ -167,6 +168,8 @@ class NotificationIntake:
             session.durable.received_from(run[:2] for run in chunk.runs)
         elif session.folds:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
+        if is_addressed and len(chunk):
+            chunk = without_internal(session, chunk)  # before any test that could probe those attributes
         if session.context_filters is not None and len(chunk):
             chunk = session.context_filters.admitted(chunk)  # this can add matches, so it runs before `addressed`
         if (is_addressed or (session.folds and takes_results_only(session))) and len(chunk):

@@ -14,7 +14,7 @@ from cluster.config import Config
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.past.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.records import Session
-from cluster.connection_point.rules.conditions.audience import addressed
+from cluster.connection_point.rules.conditions.audience import addressed, without_internal
 from cluster.connection_point.rules.folds import NOTHING, Folds
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
@@ -72,7 +72,7 @@ class Feeding:
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
         if len(chunk):
-            chunk = addressed(session, chunk)
+            chunk = addressed(session, without_internal(session, chunk))
         if len(chunk):
             self._counters["past_read"] += len(chunk) * (not replay.is_live)
             self._deliver(session, replay, chunk)

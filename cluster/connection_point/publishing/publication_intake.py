@@ -39,13 +39,15 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.valid.replacing import Permits
+from cluster.connection_point.valid.replacing import KeyHolder, Permits
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import NotPermittedError
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import Reading
+from cluster.users.names import owner_of
+from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames
 from cluster.wire.frames import KEY_BYTES, UNTIL_UNPUBLISHED
 from cluster.wire.results import KEY_PREFIX
@@ -305,9 +307,10 @@ class PublicationIntake:
         """Withdraw the retained publication stored under `key`, if the user is allowed to. Reply to `connection`."""
         permits = _permits(session, [key])
         used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
-        if used != key:
-            # The user may have published under the unprefixed key with an earlier role.
-            self._validity.unpublish_key(NO_CONNECTION, 0, key, permits)
+        if used != key and permits is not None:
+            # The user may have published under the unprefixed key with an earlier role. Without a topic, the role
+            # cannot show whose publication that is: every gateway may publish such readings.
+            self._validity.unpublish_key(NO_CONNECTION, 0, key, lambda one: permits(one) and _may_own(session, one))
         is_mqtt = session.publications.is_mqtt
         self._validity.unpublish_key(connection, request, used, permits, is_mqtt=is_mqtt, by=session.client_id)
 
@@ -489,6 +492,10 @@ def _permits(session: Session, keys: Iterable[str]) -> Permits | None:
         holder.publisher == client_id
         or (holder.publisher != SERVER_CLIENT_ID and permission.may_replace(holder.payload))
     )
+
+
+def _may_own(session: Session, holder: KeyHolder) -> bool:
+    return owner_of(holder.publisher) == session.permission.user or "topic" in decode_values(holder.payload)
 
 
 def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:

@@ -8,21 +8,21 @@ readings twice, and a condition would consume its own results. So a result is de
 * the subscriptions to the shared rule that produced it;
 * a condition defined with `of`, which receives nothing but results, whatever attributes clients publish.
 
-The NGSI server's own records are no readings either. A branch of the filter must name their attribute.
+The NGSI server's own records, and its internal attributes in an entity, are delivered only to that server.
 """
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 from typing import Any
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree, asks_for
 from cluster.conditions.runner import OF_RESULTS
-from cluster.config.ngsi import RECORD_ATTRIBUTES, SERVER_CLIENT_ID
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
 from cluster.language import decode_normal
@@ -32,11 +32,13 @@ from cluster.language.tree import Tree
 from cluster.messages import ValidPublication
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
+from cluster.wire.reserved import CHANGE_ATTRIBUTES, RECORD_ATTRIBUTES
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE, SHARED_PREFIX
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _NAME_BYTES = NAME_ATTRIBUTE.encode()
-_may_have_record = re.compile("|".join(map(re.escape, sorted(RECORD_ATTRIBUTES))).encode()).search
+_raw_attributes = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+_encode = msgspec.msgpack.Encoder().encode
 
 
 def needs_addressing(runs: list[tuple[str, int, int]]) -> bool:
@@ -59,10 +61,19 @@ def takes_results_only(session: Session) -> bool:
     return session.is_condition and OF_RESULTS in session.subscriptions.held
 
 
+def without_internal(session: Session, chunk: Chunk) -> Chunk:
+    """Remove the NGSI server's records and internal attributes from a batch, unless the session is that server's."""
+    if _is_ngsi_server(session) or all(run[0] != SERVER_CLIENT_ID for run in chunk.runs):
+        return chunk
+    runs, pieces = columns.unpack(UINT32, chunk.run), columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths))
+    pieces = [_public_part(chunk.runs[run][0], piece) for run, piece in zip(runs, pieces, strict=True)]
+    chunk = replace(chunk, lengths=columns.pack(UINT32, map(len, pieces)), payload=b"".join(pieces))
+    return chunk if all(pieces) else chunk.select(np.flatnonzero(columns.u32(chunk.lengths)))
+
+
 def addressed(session: Session, chunk: Chunk) -> Chunk:
-    """Filter a batch of notifications, removing the results and records that this session must not receive."""
-    has_any = needs_addressing(chunk.runs) and (has_results(chunk.runs) or _may_have_record(chunk.payload))
-    if not has_any and not takes_results_only(session):
+    """Filter a batch of notifications, removing the results that this session must not receive."""
+    if not (needs_addressing(chunk.runs) and has_results(chunk.runs)) and not takes_results_only(session):
         return chunk
     numbers = iter(columns.unpack(UINT32, chunk.numbers))
     kept = [
@@ -80,14 +91,29 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
 
 def addressed_valid(session: Session, number: int, publications: list[ValidPublication]) -> list[ValidPublication]:
     """Return the retained publications without the results and records that the subscription must not receive."""
+    if not _is_ngsi_server(session):
+        parts = ((one, _public_part(one.publisher, one.payload)) for one in publications)
+        publications = [one if part is one.payload else replace(one, payload=part) for one, part in parts if part]
     return [one for one in publications if _is_for(session, number, one.publisher, one.payload)]
+
+
+def _is_ngsi_server(session: Session) -> bool:
+    return f"{session.client_id}/".startswith(f"{SERVER_CLIENT_ID}/")
+
+
+def _public_part(publisher: str, payload: bytes) -> bytes:
+    """Return a publication without the NGSI server's internal attributes, or no bytes for one of its records."""
+    if publisher != SERVER_CLIENT_ID:
+        return payload
+    attributes = _raw_attributes(payload)
+    if not RECORD_ATTRIBUTES.isdisjoint(attributes):
+        return b""
+    return _encode({name: one for name, one in attributes.items() if name not in CHANGE_ATTRIBUTES})
 
 
 def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bool:
     is_result = publisher.startswith(PUBLISHER_PREFIX)
     is_shared = publisher.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
-    if publisher == SERVER_CLIENT_ID and _may_have_record(payload) and not _asks_for_record(session, number, payload):
-        return False
     if session.is_condition:
         return is_result and not is_shared if number == OF_RESULTS else not is_result
     if not is_result:
@@ -100,16 +126,6 @@ def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bo
         return asks_for(_own_filter(session, number), _attributes(payload)) and session.permission.admits(payload)
     asking, is_whole = _asking(held.normal_form, SHARED_ATTRIBUTE if is_shared else NAME_ATTRIBUTE)
     return (is_whole or normal_matches(asking, _attributes(payload))) and session.permission.admits(payload)
-
-
-def _asks_for_record(session: Session, number: int, payload: bytes) -> bool:
-    """Return whether a publication of the NGSI server is an entity, or a record that the subscription names."""
-    attributes, held = _attributes(payload), session.subscriptions.held.get(number)
-    form = None if held is None else held.normal_form
-    return all(
-        form is not None and normal_matches(_asking(form, name)[0], attributes)
-        for name in RECORD_ATTRIBUTES.intersection(attributes)
-    )
 
 
 def _own_filter(session: Session, number: int) -> Tree:
