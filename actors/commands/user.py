@@ -31,7 +31,7 @@ from actors.commands.user_change import (
 )
 from actors.commands.user_check import verdicts
 from actors.commands.user_export import apply, export
-from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport
+from actors.commands.user_import import PASSWORD_CHARACTERS, UserImport, made_id
 from actors.commands.user_list import show_users
 from actors.commands.user_table import read_user_table
 from actors.startup.run_files import running
@@ -183,6 +183,7 @@ def add(
         anonymous=anonymous,
         listeners=listeners,
         attributes={key: value for key, value in attributes.items() if value != ""},
+        id=made_id(),
     )
 
     def edit(text: str, source: str) -> str:
@@ -309,7 +310,7 @@ def enable(name: str, config_path: str | None) -> None:
 @click.argument("name")
 @cluster_option
 def remove(name: str, config_path: str | None) -> None:
-    """Remove a user, close its connections, and delete its durable sessions with their queued notifications."""
+    """Remove a user, close its connections, and delete its durable sessions, conditions and NGSI subscriptions."""
     config = _config(config_path)
 
     def edit(text: str, source: str) -> str:

@@ -80,8 +80,9 @@ class UserImport:
         """Return the users file's new text."""
         if self._plan(text, source) != self._changes:
             raise CommandFailure(f"{source} has changed meanwhile; nothing was imported, so run the command again")
-        hashes = {name: replace(self._changes[name], secrets=(one,)) for name, one in self._secrets.items()}
-        return with_users(text, self._changes | hashes, source)
+        users = self._changes | {row.name: replace(self._changes[row.name], id=made_id()) for row in self._new}
+        users |= {name: replace(users[name], secrets=(one,)) for name, one in self._secrets.items()}
+        return with_users(text, users, source)
 
     def _plan(self, text: str, source: str) -> dict[str, User]:
         """Return the new and the changed users, without the new secrets."""
@@ -113,6 +114,11 @@ class UserImport:
             disabled=former.disabled if row.disabled is None else row.disabled,
             attributes=kept | row.attributes,
         )
+
+
+def made_id() -> str:
+    """Return the `id` of a new user. It begins with a letter, so that YAML reads it as text without quotes."""
+    return f"u{secrets.token_hex(5)}"
 
 
 def _hashed(row: UserRow) -> tuple[str, str]:

@@ -19,7 +19,7 @@ from cluster.users.gate import Gate, LoggedIn, LoginRefused, LoginRequest
 
 LOGIN_S = 12 * 3600.0
 RECHECK_S = 60.0
-"""Interval for checking credentials while the users do not change, because a replaced secret expires by the clock."""
+"""Interval for checking credentials while the users do not change, because the user directory may refuse them."""
 SESSIONS_MAX: Final = 10_000
 SESSIONS_PER_USER = 100
 """Beyond either limit, the oldest session ends. The limit per user keeps one user from logging out the others."""
@@ -75,7 +75,11 @@ class Sessions:
         if session is None or time.time() >= session.ends_s:
             self.log_out(token)
             return None
-        if session.version != (version := gate.version) or time.monotonic() - session.checked_s > RECHECK_S:
+        version, has_ended = (
+            gate.version,
+            isinstance(gate.current(session.login, time.time_ns() // 10**6), LoginRefused),
+        )
+        if has_ended or session.version != version or time.monotonic() - session.checked_s > RECHECK_S:
             try:
                 session.login = await self._check(gate, session.request)
             except AccessDenied:

@@ -61,6 +61,7 @@ from cluster.messages import (
     WritesWait,
 )
 from cluster.messages.ids import SESSION_MASK
+from cluster.users.permission import Permission
 
 HOUSEKEEPING_MS = 1000
 MQTT = "mqtt"
@@ -81,7 +82,6 @@ class ConnectionPoint:
         self._membership = parts.membership
         self._table = parts.table
         self._out = parts.out
-        self._gate = parts.gate
         self._client_names = parts.client_names
         self._client_requests = ClientRequests(parts)
         self._turns = Turns(
@@ -373,9 +373,9 @@ class ConnectionPoint:
         parts.client_departure.schedule_check()
 
     def _publish_will(self, connection: Connection) -> None:
-        """Publish the client's MQTT will, unless the client disconnected cleanly or its user has been removed."""
+        """Publish the client's MQTT will, unless the client disconnected cleanly or its login has ended."""
         frames = connection.endpoint.connection_ended()
-        if frames and self._gate.permission(connection.permission.user, connection.guest) is not None:
+        if frames and isinstance(self.parts.authentication.current(connection), Permission):
             for frame in frames:
                 self._client_requests.handle(connection, frame)
 

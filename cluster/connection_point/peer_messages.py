@@ -158,6 +158,7 @@ class PeerMessages:
                 parts.condition_requests.answered(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
+                parts.durable_sessions.expire(is_urgent=True)  # the next list may have the removed name again
             case Reload():
                 self._reload(message)
             case ReferralQuotas():

@@ -24,6 +24,7 @@ from cluster.folding.subscription import plain_filter
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
 from cluster.users.budgets import PublishingBudget
+from cluster.users.gate import LoggedIn
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
 from cluster.wire.compression import Decompressor
@@ -60,7 +61,8 @@ class Connection:
     """See `ClientConnected.listener`."""
     client_name: str = ""
     """The client id without its user prefix. Empty before the login, and in a cluster without users."""
-    is_anonymous: bool = False
+    login: LoggedIn | None = None
+    """None before the login, and in a cluster without users."""
     client_id: str = ""
     """The client id for the log; "" before the client has sent one."""
     is_authenticating: bool = False

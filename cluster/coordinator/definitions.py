@@ -48,6 +48,8 @@ class DefinitionList:
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
             check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
+        if permission.identity:
+            self._stored.definers[permission.user] = permission.identity
         self._begin(wanted)
 
     def remove(self, asked: Definition) -> list[Definition]:
@@ -115,11 +117,16 @@ class DefinitionList:
 
     def follow_users(self) -> None:
         """Restart, pause or remove each condition whose owner's permissions have changed."""
+        users, definers = self._document(), self._stored.definers
+        self._stored.definers = {}
         for one in [one for one in self.by_name.values() if one.user and one.kind == "defined"]:
-            permission, users = self._permission(one), self._document()
-            if permission is None and users is not None and one.user not in users.users:
+            permission, identity = self._permission(one), definers.get(one.user, "")
+            is_unknown = permission is None and users is not None and one.user not in users.users
+            if is_unknown or (users is not None and users.has_removed(one.user, identity)):
                 self.discard(one.name)
-            elif permission is None or not permission.may_define(one.name) or permission.receives == "none":
+                continue
+            self._stored.definers[one.user] = (permission and permission.identity) or identity
+            if permission is None or not permission.may_define(one.name) or permission.receives == "none":
                 if one.state != "paused":
                     self._begin(one, "paused", f"user {one.user!r} is disabled, or its role does not allow this")
             elif one.state == "paused" or one.receives != permission.receives:

@@ -70,6 +70,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """While publishers wait (`start_gate.py`), the receivers that the launcher runs. Otherwise None."""
     lineage: str = ""
     """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
+    definers: dict[str, str] = {}
+    """The `User.identity` of each user who has defined a condition, by name."""
 
     def note_output(self, path: str | None, now_us: int) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

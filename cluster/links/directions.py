@@ -30,7 +30,8 @@ from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import Route
 from cluster.uplink.reading import Reading
 from cluster.uplink.source import WANTED, SubscribingSource
-from cluster.users.names import INTERNAL_USER
+from cluster.users.names import INTERNAL_USER, LINK_SOURCE_PREFIX
+from cluster.users.template import form_of
 from cluster.wire import frames
 from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, write_origin
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -196,7 +197,7 @@ class Link:
         write_origin(reading.attributes, origin)
 
     def _source(self, scope: Tree, always: list[Tree]) -> Source:
-        client_id, also = f"/link/to/{self._short_name}", [_text(one) for one in always]
+        client_id, also = f"/{LINK_SOURCE_PREFIX}{self._short_name}", [_text(one) for one in always]
         return _LinkSource(client_id, _text(scope), keeps_all=False, also=also, expires_s=self.options.session_s)
 
     @property
@@ -211,6 +212,19 @@ class Link:
 
 
 class _LinkSource(SubscribingSource):
+    """Also holds the outbox to the user's permission, which the source reports at each login."""
+
+    permitted = None
+
+    def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
+        super()._handle(frame, uptime_us)
+        if isinstance(frame, frames.Welcome):
+            self.permitted = form_of(frame.receives)
+        elif isinstance(frame, frames.Bye) and frame.code in ("login", "expired", "permission"):
+            self.permitted = None
+            if frame.code == "permission":
+                self.closing = ""  # nothing has failed
+
     def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
         """Ask for no retained readings when the interest changes, because they would arrive as live ones again."""
         frame = super()._subscribe_frame(request, number, text, wakes=wakes)

@@ -99,6 +99,8 @@ class Subscription(msgspec.Struct, frozen=True):
     definition: Definition
     queues: tuple[str, ...] = ()
     """The queue for new notifications, followed by earlier queues that may still hold some."""
+    identity: str = ""
+    """The owner's `Permission.identity`."""
 
     def shown(self, now: str) -> dict[str, Any]:
         """Return the subscription as `GET /v2/subscriptions` shows it at the date `now`, without statistics."""

@@ -85,6 +85,9 @@ class End(ABC):
 class Source(End):
     """The broker whose readings are forwarded. It must keep each reading until `stored` is called."""
 
+    permitted: NormalForm | None = ((),)
+    """The readings that the broker lets this client receive. While that is unknown (None), the outbox waits."""
+
     def __init__(self) -> None:
         super().__init__()
         self.arrivals: list[Arrival] = []

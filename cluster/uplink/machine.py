@@ -421,8 +421,9 @@ class Uplink:
 
     @property
     def _may_send(self) -> bool:
-        """Whether there are privacy rules, and a clock that shows whether readings have expired."""
-        return self._privacy is not None and (self._route.expires_s is None or self.source.is_subscribed)
+        """Whether there are privacy rules, a permission, and a clock that shows whether readings have expired."""
+        has_rules = self._privacy is not None and self.source.permitted is not None
+        return has_rules and (self._route.expires_s is None or self.source.is_subscribed)
 
     def _dated(self, entry: Entry) -> Reading:
         reading = entry.reading
@@ -436,6 +437,10 @@ class Uplink:
         reading = self._dated(decode_entry(entry))
         if reading.time_us == UNREADABLE:
             return Withheld(DAMAGED)
+        permitted = self.source.permitted
+        is_exempt = permitted in (None, EVERYTHING) or reading.is_notice or reading.is_withdrawal
+        if not is_exempt and not normal_matches(permitted or (), reading.attributes):
+            return Withheld("permission")
         if is_replaced and reading.key:
             reading.key, reading.valid_for_ms = "", 0
         return self._route.outgoing(reading, self._privacy, self._now_us)

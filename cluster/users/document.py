@@ -39,6 +39,8 @@ from cluster.yaml_lines import Lines
 FILE_BYTES: Final = 16 << 20
 ERRORS_SHOWN: Final = 20
 ATTRIBUTE_BYTES: Final = 256
+LISTED: Final = "-"
+"""The identity of a user who is listed without an id."""
 
 Positive = Annotated[int, Meta(ge=1)]
 Value = bool | int | float | str | None
@@ -146,6 +148,8 @@ class User(Settings, frozen=True, omit_defaults=True):
     `mqtt.port`, and `sdk` for `client_port`. The HTTP API needs `http` and `sdk`. An empty list allows all listeners
     and the web console.
     attributes: Text or numbers by name, such as `{customer: acme}`, for the role's `{user.NAME}` placeholders.
+    id: Random text that `kittiwake user` writes for a new user. With a new id, the user inherits no durable session,
+    condition or NGSI subscription from an earlier user of the same name.
     """
 
     role: str
@@ -155,6 +159,17 @@ class User(Settings, frozen=True, omit_defaults=True):
     anonymous: bool | Literal["any-name"] = False
     listeners: tuple[str, ...] = ()
     attributes: dict[str, template.AttributeValue] = msgspec.field(default_factory=dict)
+    id: str = ""
+
+    @property
+    def has_own_login(self) -> bool:
+        """Whether the user logs in by what this entry says, and so not with a token."""
+        return bool(self.secrets or self.certificate or self.anonymous)
+
+    @property
+    def identity(self) -> str:
+        """What is stored with the user's state, for `UsersDocument.has_removed`. A guest's identity is ""."""
+        return self.id or (LISTED if self.has_own_login else "")
 
     def may_use(self, listener: str) -> bool:
         return not self.listeners or listener in self.listeners
@@ -187,6 +202,16 @@ class UsersDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     def has_guests(self) -> bool:
         """Whether users who are not listed in the file can log in."""
         return not (self.tokens is None and self.hook is None and self.certificates is None)
+
+    def has_removed(self, name: str, identity: str) -> bool:
+        """Return whether the user who had this name and `User.identity` was removed, or replaced by a new user.
+
+        An entry without an id replaces nobody, so that a file which has lost its ids deletes nothing.
+        """
+        entry = self.users.get(name)
+        if entry is None:
+            return bool(identity) or not self.has_guests
+        return entry.id not in ("", identity)
 
 
 class _File(Settings, frozen=True):
@@ -400,7 +425,7 @@ def _contradictions(file: _File, roles: Mapping[str, Role], users: Mapping[str, 
                     reason = f"{other} is the anonymous user already; give each of the two its own `listeners`"
                     yield ("users", name, "anonymous"), reason
             anonymous[name] = user
-        if not (user.secrets or user.certificate or user.anonymous or user.disabled or file.tokens):
+        if not (user.has_own_login or user.disabled or file.tokens):
             yield ("users", name), "neither secrets nor a certificate: nobody could log in by this name"
 
 

@@ -13,6 +13,9 @@ result to `Gate.checked`.
 
 A token or the directory can therefore never impersonate a user who has a secret.
 
+A login lasts while `Gate.current` returns a permission for it. Whatever holds a login asks again after `install`, and
+when a replaced secret expires. State that outlives a login, such as a durable session, asks `Gate.has_removed`.
+
 A guest's role belongs to the login and not to the name, because two tokens for one subject may name different roles.
 The caller stores `LoggedIn.guest` with the connection and passes it to `permission`.
 
@@ -87,6 +90,9 @@ class LoggedIn(NamedTuple):
     It is granted by a token, the external user directory or the `certificates` section.
     """
     is_anonymous: bool = False
+    listener: str = ""
+    proof: bytes | str = b""
+    """The digest of the listed secret, or the name in the listed certificate, with which the user has logged in."""
 
 
 class LoginRefused(NamedTuple):
@@ -95,6 +101,11 @@ class LoginRefused(NamedTuple):
     code: str
     reason: str
     logged_reason: str
+
+
+ENDED: Final = LoginRefused("login", "this user is no longer allowed to connect", "")
+REPLACED: Final = LoginRefused("expired", "the secret of this login has been replaced", "")
+"""As after an expired token, a client that gets its password from a function logs in again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +162,9 @@ class Gate:
         """The listeners on which the client certificate replaces the user name and password."""
         self.internal_secret: StoredSecret | None = None
         """The secret of INTERNAL_USER, or None if that user cannot log in."""
+        self.edited: set[str] = set()
+        """The users whose entry the last `install` has changed or removed."""
+        self._expiries: list[tuple[int, str]] = []  # (Unix ms, user) of the secrets that expire, the latest first
         self._key = key
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
@@ -179,6 +193,9 @@ class Gate:
         self._document = document = decode(users.document) if users.document else UsersDocument()
         self._certificates = {user.certificate: name for name, user in document.users.items() if user.certificate}
         self._anonymous = {name: user for name, user in document.users.items() if user.anonymous and not user.disabled}
+        self.edited = {name for name, user in former.users.items() if user != document.users.get(name)}
+        expiring = ((text, name) for name, user in document.users.items() for text in user.secrets if " until " in text)
+        self._expiries = sorted(((parse_secret(text).until_ms or 0, name) for text, name in expiring), reverse=True)
         self._per_client.clear()
         self._tokens, self._tokens_failure = _token_validator(document)
         self._terms = {source: _terms_digest(document, source) for source in ("tokens", "hook", "certificates")}
@@ -187,11 +204,11 @@ class Gate:
             self._answers.clear()
         roles = former.roles.keys() | document.roles.keys()
         edited = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
-        attributes = {name: user.attributes for name, user in document.users.items()}
+        listed = {name: (user.attributes, user.identity) for name, user in document.users.items()}
         self._permissions = {
             key: one
             for key, one in self._permissions.items()
-            if one.role not in edited and one.attributes == attributes.get(one.user, {})
+            if one.role not in edited and (one.attributes, one.identity) == listed.get(one.user, ({}, ""))
         }
         if was_open != self.is_open:
             return {"", *former.users, *document.users}
@@ -201,18 +218,36 @@ class Gate:
     def _rights(self) -> dict[str, User]:
         """Return each enabled user in the users file, without the credentials."""
         return {
-            name: User(role=user.role, anonymous=user.anonymous, listeners=user.listeners, attributes=user.attributes)
+            name: User(role=user.role, attributes=user.attributes, id=user.identity)
             for name, user in self._document.users.items()
             if not user.disabled
         }
 
-    def still_admits(self, user: str, listener: str, *, is_anonymous: bool) -> bool:
-        """Return whether an open connection is still allowed after the users file has changed.
+    def take_expired(self, now_ms: int) -> set[str]:
+        """Return the users of whom a secret has expired since the last call, or before the last `install`."""
+        users = set()
+        while self._expiries and self._expiries[-1][0] <= now_ms:
+            users.add(self._expiries.pop()[1])
+        return users
 
-        Checks the user's `listeners` and `anonymous` settings.
+    def current(self, login: LoggedIn, now_ms: int) -> Permission | LoginRefused:
+        """Return a login's permission at `now_ms` (Unix milliseconds), or why the login has ended.
+
+        The expiry of a token is left to the caller, which may renew it.
         """
-        entry = self._document.users.get(user)
-        return entry is None or (entry.may_use(listener) and (bool(entry.anonymous) or not is_anonymous))
+        if self.is_open:
+            return EVERYTHING_ALLOWED
+        user, proof = login.permission.user, login.proof
+        permission = self.permission(user, login.guest, client_name(login.client_id))
+        if permission is None or self.has_removed(user, login.permission.identity):
+            return ENDED
+        if (entry := self._document.users.get(user)) is None:
+            return permission
+        if not entry.may_use(login.listener) or (login.is_anonymous and not entry.anonymous):
+            return ENDED
+        if isinstance(proof, str):
+            return permission if proof == entry.certificate else ENDED
+        return permission if not proof or any(one.digest == proof for one in _secrets(entry, now_ms)) else REPLACED
 
     def permission(self, user: str, guest: GuestLogin | None = None, client: str = "") -> Permission | None:
         """Return a login's current permission, or None if the login is no longer valid.
@@ -251,16 +286,18 @@ class Gate:
                 return ""
             if entry is None:
                 return guest.role
-            if guest.source != "tokens" or entry.secrets or entry.certificate or entry.anonymous:
+            if guest.source != "tokens" or entry.has_own_login:
                 return ""  # the name now belongs to a user in the file
         return "" if entry is None or entry.disabled else entry.role
 
-    def is_known(self, user: str) -> bool:
-        """Return whether a user with this name may exist.
+    def has_removed(self, user: str, identity: str) -> bool:
+        """Return whether the user with this `Permission.identity` is gone, so that its state must be deleted.
 
-        Disabled users count. Any name may exist if users who are not in the users file can log in.
+        A disabled user is not. Nor is anybody while the list is empty, which stands for a file that cannot be read.
         """
-        return self.is_open or user == INTERNAL_USER or user in self._document.users or self._document.has_guests
+        document = self._document
+        is_listing = bool(document.users) or document.has_guests
+        return is_listing and user not in ("", INTERNAL_USER) and document.has_removed(user, identity)
 
     @property
     def takes_tokens(self) -> bool:
@@ -296,13 +333,14 @@ class Gate:
             # A repeated secret is not a new guess. Counting it would let a stale device lock out others at its address.
             return _wrong("the same wrong secret as before")
         secrets = _secrets(user, now_ms)
-        if any(not secret.is_slow and secret.matches(request.password) for secret in secrets):
-            return self._admitted(request.user, request)
+        for secret in secrets:
+            if not secret.is_slow and secret.matches(request.password):
+                return self._admitted(request.user, request, proof=secret.digest)
         slow = tuple(secret for secret in secrets if secret.is_slow)
         if not slow:
             return self._guessed(request, "the secret is wrong or has expired", now_ms)
-        if self._remembered.get(self._mark(request)) in slow:
-            return self._admitted(request.user, request)
+        if (known := self._remembered.get(self._mark(request))) is not None and known in slow:
+            return self._admitted(request.user, request, proof=known.digest)
         return PasswordCheck(request, slow)
 
     def checked(self, check: Check, found: Any, now_ms: int) -> LoggedIn | LoginRefused:
@@ -319,7 +357,7 @@ class Gate:
         if user is None or user.disabled or found not in _secrets(user, now_ms):
             return self._failed(request, "the user has changed meanwhile", now_ms)
         _remember(self._remembered, self._mark(request), found)
-        return self._admitted(request.user, request)
+        return self._admitted(request.user, request, proof=found.digest)
 
     def renew(
         self, user: str, token: str, now_ms: int, client: str = "", listener: str = ""
@@ -367,7 +405,7 @@ class Gate:
             return self._failed(request, f"no password, and the certificate {request.certificate_name!r}", now_ms)
         if self._document.users[name].disabled:
             return self._failed(request, "the user of the certificate is disabled", now_ms)
-        return self._admitted(name, request)
+        return self._admitted(name, request, proof=request.certificate_name)
 
     def _unlisted_certificate(self, request: LoginRequest) -> LoggedIn | LoginRefused:
         name, section = request.certificate_name, self._document.certificates
@@ -400,7 +438,7 @@ class Gate:
             return self._guest(holder.user, self._guest_login(roles[0], "tokens"), request, holder.ends_ms)
         if user.disabled:
             return _wrong("the user of the token is disabled")
-        if user.secrets or user.certificate or user.anonymous:
+        if user.has_own_login:
             return _wrong("the user of the token has a secret or a certificate of its own")
         return self._admitted(holder.user, request, holder.ends_ms, self._guest_login("", "tokens"))
 
@@ -441,7 +479,12 @@ class Gate:
         return GuestLogin(role, source, self._terms[source])
 
     def _admitted(
-        self, user: str, request: LoginRequest, ends_ms: int | None = None, guest: GuestLogin | None = None
+        self,
+        user: str,
+        request: LoginRequest,
+        ends_ms: int | None = None,
+        guest: GuestLogin | None = None,
+        proof: bytes | str = b"",
     ) -> LoggedIn | LoginRefused:
         """Admit an authenticated user, if the user may use the listener and owns the requested client id."""
         entry, prefix = self._document.users.get(user), prefix_of(user)
@@ -459,7 +502,7 @@ class Gate:
             return LoginRefused("client_id", reason, f"a client id of {len(client_id.encode())} bytes")
         permission = self.owner_permission(client_id, guest)
         assert permission is not None, "a user that is there and not disabled"
-        return LoggedIn(permission, client_id, ends_ms, guest)
+        return LoggedIn(permission, client_id, ends_ms, guest, listener=request.listener, proof=proof)
 
     def _failed(self, request: LoginRequest, logged_reason: str, now_ms: int) -> LoginRefused:
         self._failures.failed(request.user, request.address, now_ms)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from cluster.config.sinks import SESSION_PREFIX
+
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
 """Role names, and the user names that a token or the external user directory may assert."""
 NAME_RULE: Final = "a name has 1 to 64 letters, digits, dots, hyphens, _, @, : and |"
@@ -17,6 +19,8 @@ INTERNAL_USER: Final = "kittiwake"
 """The user of the cluster's own clients, such as an edge's uplink. It has all rights, and is in no users file."""
 RESERVED_NAMES: Final = ("condition", "link", INTERNAL_USER)
 """User names reserved for the cluster's own publications."""
+LINK_SOURCE_PREFIX: Final = "link/to/"
+"""How the client id of a link at its source begins, after the user's name."""
 
 
 def user_name_error(name: str) -> str:
@@ -42,6 +46,14 @@ def prefix_of(user: str) -> str:
 def owner_of(client_id: str) -> str:
     """Return the name of the user who owns a client id."""
     return client_id.partition("/")[0].replace("%2F", "/").replace("%25", "%")
+
+
+def holds_backlog(client_id: str) -> bool:
+    """Return whether the client is a sink or a link, which can hold what it has received for days.
+
+    It is disconnected when its permission to receive changes, so that the new permission applies to its backlog too.
+    """
+    return client_name(client_id).startswith((SESSION_PREFIX, LINK_SOURCE_PREFIX))
 
 
 def client_name(client_id: str) -> str:

@@ -61,6 +61,7 @@ class Permission:
     """A role applied to one user. `user` and `role` are empty in a cluster without users.
 
     Attributes:
+        identity: Distinguishes the user from earlier users of the same name (`User.identity`).
         client: The value of the placeholder `{client}`, or "" if the role does not use the placeholder.
         attributes: The values of the placeholders `{user.NAME}`.
         receives: `all`, `none` or the text of the user's receive filter.
@@ -80,13 +81,20 @@ class Permission:
     __slots__ = (
         *("_given", "_markers", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
-        *("interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
+        *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
     )
 
     def __init__(
-        self, user: str, role: str, given: Role, client: str = "", attributes: Attributes = NO_ATTRIBUTES
+        self,
+        user: str,
+        role: str,
+        given: Role,
+        client: str = "",
+        attributes: Attributes = NO_ATTRIBUTES,
+        identity: str = "",
     ) -> None:
         self.user = user
+        self.identity = identity
         self.client = client
         self.role = role
         self.limits = given.limits
@@ -257,7 +265,8 @@ class Permission:
 def permission_in(document: UsersDocument, user: str, role: str, client: str = "") -> Permission:
     """Apply a role of the users file to a user. A user who is not listed in the file has no attributes."""
     entry = document.users.get(user)
-    return Permission(user, role, document.roles[role], client, NO_ATTRIBUTES if entry is None else entry.attributes)
+    attributes, identity = (NO_ATTRIBUTES, "") if entry is None else (entry.attributes, entry.identity)
+    return Permission(user, role, document.roles[role], client, attributes, identity)
 
 
 def attribute_warnings(document: UsersDocument) -> list[str]:

@@ -20,7 +20,8 @@ from typing import Final, TypeVar
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.language.limits import DEFAULT_LIMITS
+from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS
+from cluster.language.normal import NormalForm
 from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, escape_like
 from cluster.language.text import tree_of_text
@@ -71,6 +72,16 @@ def tree_of(text: str) -> Tree | None:
     if word == NONE:
         return None
     return tree_of_text("true" if word == ALL else text, TEXT_LIMITS)
+
+
+def form_of(text: str) -> NormalForm:
+    """Return the normal form of a filter without placeholders, `all` or `none`. Raises FilterError."""
+    # Filled-in values can make the text longer than TEXT_LIMITS allow.
+    return (
+        ()
+        if text == NONE
+        else normal_form(tree_of_text("true" if text == ALL else text, WIDEST_LIMITS), DEFAULT_LIMITS)
+    )
 
 
 def check(text: str, conjunctions: int = CONJUNCTIONS) -> None:

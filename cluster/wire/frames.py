@@ -571,6 +571,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Durable sessions only: the position up to which nothing is queued, and the highest that may have been sent."""
     lineage: str = ""
     """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
+    receives: str = "all"
+    """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -754,11 +756,12 @@ class Bye(Frame, frozen=True, array_like=True, tag=72, gc=False):
 
     code: str
     """Why the connection closes: malformed, version, client_id, timeout, too_large, too_many, over_credit, taken_over,
-    slow, shutdown, or one of the following codes. `login`: authentication failed. `expired`: the login token has
-    expired. `moved`: another connection of the same client instance has taken over. `redirect`: the durable session is
-    stored by the connection point at `address`. `unavailable`: the durable session's connection point is not running or
-    not known yet. `durable`: the broker cannot provide the durable session that Hello requested. `partner`: the
-    client should log in at the cluster with the URL `address`, or return to its own cluster if there is no address.
+    slow, shutdown, or one of the following codes. `login`: authentication failed. `expired`: the login's token has
+    expired, or its secret was replaced. `permission`: what a sink or link may receive has changed. `moved`: another
+    connection of the same client instance has taken over. `redirect`: the durable session is stored by the connection
+    point at `address`. `unavailable`: the durable session's connection point is not running or not known yet.
+    `durable`: the broker cannot provide the durable session that Hello requested. `partner`: the client should log in
+    at the cluster with the URL `address`, or return to its own cluster if there is no address.
     """
     reason: str
     """Why the connection closes, as a message for people."""

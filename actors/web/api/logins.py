@@ -7,6 +7,7 @@ failed logins against the caller's address, which the cluster does not see.
 from __future__ import annotations
 
 import base64
+import time
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -18,7 +19,7 @@ from cluster.config import Config
 from cluster.errors import RefusedError
 from cluster.loopback import is_loopback
 from cluster.messages import HTTP_LISTENER
-from cluster.users.gate import LoginRefused, LoginRequest
+from cluster.users.gate import LoggedIn, LoginRefused, LoginRequest
 from cluster.users.permission import Permission
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -32,9 +33,16 @@ class Caller(NamedTuple):
     """The authenticated sender of a request."""
 
     request: LoginRequest
-    permission: Permission
-    guest: GuestLogin | None = None
-    """The role that a token or the authentication hook granted."""
+    login: LoggedIn
+
+    @property
+    def permission(self) -> Permission:
+        return self.login.permission
+
+    @property
+    def guest(self) -> GuestLogin | None:
+        """The role that a token or the authentication hook granted."""
+        return self.login.guest
 
     def client_options(self, name: str) -> dict[str, str | None]:
         """Return the arguments with which `local_client` connects as this caller, under the client id `USER/name`."""
@@ -68,7 +76,13 @@ class Logins:
         outcome = await self._users.log_in(gate, request)
         if isinstance(outcome, LoginRefused):
             raise RefusedError(outcome.reason, code=outcome.code)
-        return Caller(request, outcome.permission, outcome.guest)
+        return Caller(request, outcome)
+
+    async def confirm(self, caller: Caller) -> None:
+        """Raise RefusedError if a caller's login has ended. Unlike `check`, this never asks the user directory."""
+        found = (await self._users.gate(USERS_AGE_S)).current(caller.login, time.time_ns() // 1_000_000)
+        if isinstance(found, LoginRefused):
+            raise RefusedError(found.reason, code=found.code)
 
 
 @lru_cache(maxsize=256)

@@ -4,6 +4,7 @@
     slow check   the shell runs it (Authenticate); the client's frames wait for the result (Authenticated)
     refusal      is sent on the first Tick that is at least a second after the Hello
     renewal      a new token of the same user extends the login; an invalid token changes nothing
+    review       after a change of the users, or the expiry of a secret, each login gets its new permission or ends
 
 Devices that share a login and connect together share one password check.
 
@@ -36,7 +37,8 @@ from cluster.users.gate import (
     LoginRequest,
     PasswordCheck,
 )
-from cluster.users.names import client_name
+from cluster.users.names import client_name, holds_backlog
+from cluster.users.permission import EVERYTHING_ALLOWED, Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
 
@@ -163,7 +165,7 @@ class Authentication:
     def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
         """Record the client's identity on the connection, and return its Hello without the password."""
         connection.permission, connection.guest = found.permission, found.guest
-        connection.is_anonymous = found.is_anonymous
+        connection.login = found
         connection.client_name = client_name(found.client_id)
         connection.is_renamed = found.client_id != attempt.hello.client_id
         if found.ends_ms is not None:
@@ -185,7 +187,7 @@ class Authentication:
             )
             return frames.TokenRenewed(connection.ends_in_ms(now_ms), found.reason)
         assert found.ends_ms is not None, "a token without an end"
-        connection.permission, connection.guest = found.permission, found.guest
+        connection.permission, connection.guest, connection.login = found.permission, found.guest, found
         connection.ends_ms = now_ms + found.ends_ms - time_ms
         return frames.TokenRenewed(connection.ends_in_ms(now_ms))
 
@@ -198,6 +200,8 @@ class Authentication:
 
     def tick(self) -> None:
         """Time out slow directory checks, and send the refusals that are due."""
+        if users := self._gate.take_expired(self._clock.time_us // 1000):
+            self._review(users)
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
@@ -214,10 +218,7 @@ class Authentication:
         self._attempts.pop(number, None)
 
     def install(self, users: Users) -> set[str]:
-        """Apply a new list of users, and disconnect clients whose user is no longer allowed.
-
-        Return the names of the users whose permission has changed.
-        """
+        """Apply a new list of users to the connections. Return the names of the users whose permission has changed."""
         gate = self._gate
         changed = gate.install(users)
         logins: list[Connection | Session] = [*self._table.connections.values(), *self._table.sessions.values()]
@@ -225,18 +226,30 @@ class Authentication:
             held = login.permission
             if login.guest is not None and gate.permission(held.user, login.guest, held.client) != held:
                 changed.add(held.user)
-        for connection in list(self._table.connections.values()):
-            if connection.permission.user not in changed or connection.is_authenticating:
-                continue
-            if connection.session is not None and connection.session.is_condition:
-                continue  # a condition's own client has no login
-            permission = gate.permission(connection.permission.user, connection.guest, connection.client_name)
-            listener, is_anonymous = _listener(connection), connection.is_anonymous
-            if permission is not None and gate.still_admits(permission.user, listener, is_anonymous=is_anonymous):
-                connection.permission = permission
-            elif connection.session is not None or connection.asked is not None:
-                self._connections.refuse(connection, Bye("login", "this user is no longer allowed to connect"))
+        self._review(changed | gate.edited)
         return changed
+
+    def current(self, connection: Connection) -> Permission | LoginRefused:
+        """Return a connection's permission under the current users, or why its login has ended."""
+        login = connection.login or LoggedIn(EVERYTHING_ALLOWED, "")
+        return self._gate.current(login, self._clock.time_us // 1000)
+
+    def _review(self, users: set[str]) -> None:
+        """Give each connection of these users its current permission, or close it if its login has ended."""
+        for connection in list(self._table.connections.values()):
+            session = connection.session
+            if connection.permission.user not in users or connection.is_authenticating:
+                continue
+            if session is not None and session.is_condition:
+                continue  # a condition's own client has no login
+            found = self.current(connection)
+            if isinstance(found, LoginRefused):
+                if session is not None or connection.asked is not None or connection.login is not None:
+                    self._connections.refuse(connection, Bye(found.code, found.reason))
+            elif found.receives != connection.permission.receives and holds_backlog(connection.client_id):
+                self._connections.refuse(connection, Bye("permission", "what this user may receive has changed"))
+            else:
+                connection.permission = found
 
 
 def _listener(connection: Connection) -> str:

@@ -17,7 +17,7 @@ from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.counters import Counters, decrement
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
@@ -158,6 +158,7 @@ class Login:
                 raise Refusal("durable", f"max_deliver is {hello.max_deliver}")
             if self._client_departure.session_sender.settled:
                 raise Refusal("unavailable", "the durable sessions of this connection point are about to move")
+            self._durable_sessions.end_inherited(hello.client_id)
             if self._resident_sessions.find(hello.client_id) is None:
                 # Another connection point may store the session.
                 connection.asked = hello
@@ -286,7 +287,7 @@ class Login:
         self._held.pop(connection.number, None)
         self.referrals.left(connection)
         if connection.counted:
-            _decrement(self._users, connection.counted)
+            decrement(self._users, connection.counted)
 
     def take_over(self, older: Session, *, same_instance: bool) -> None:
         """Close a client's older connection because the client has logged in again."""
@@ -327,7 +328,7 @@ class Login:
         client_id, home, address = message.client_id, message.home, message.address
         connection = self._table.connections.get(message.connection)
         hello = None if connection is None else connection.asked
-        _decrement(self._asking, client_id)
+        decrement(self._asking, client_id)
         if connection is None or hello is None or hello.client_id != client_id:
             if home == self._membership.slot:
                 self._not_begun(client_id)
@@ -371,11 +372,3 @@ class Login:
         """
         if self._resident_sessions.find(client_id) is None and client_id not in self._asking:
             self._out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))
-
-
-def _decrement(counts: Counter[str], name: str) -> None:
-    """Decrement a count and delete it at zero. `Counter.__isub__` would scan all keys."""
-    if counts[name] > 1:
-        counts[name] -= 1
-    else:
-        counts.pop(name, None)

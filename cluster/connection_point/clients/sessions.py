@@ -17,6 +17,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.messages.ids import SESSION_MASK
+from cluster.users.names import holds_backlog
 from cluster.view.routing import access_point_of
 from cluster.wire import columns, frames
 
@@ -133,6 +134,7 @@ class Sessions:
                 ends_in_ms=None if connection is None else connection.ends_in_ms(self._clock.now_ms),
                 positions=None if session.durable is None else (session.durable.upto, session.durable.sent),
                 lineage=self._membership.lineage,
+                receives=session.permission.receives if holds_backlog(session.client_id) else "all",
             ),
         )
         for held in _held_frames(listed, self._limits.frame_bytes):

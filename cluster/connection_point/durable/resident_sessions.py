@@ -11,7 +11,6 @@ from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.users.gate import Gate
-from cluster.users.names import owner_of
 
 
 class ResidentSessions:
@@ -101,19 +100,20 @@ class ResidentSessions:
         for session in self._sessions.values():
             session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
 
-    def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
+    def expired(self, now_ms: int, gate: Gate, *, is_urgent: bool = False) -> list[DurableSession]:
         """Return the disconnected sessions that have expired or whose user was removed.
 
-        The sessions are checked at most once a second. A restored session's expiry period starts at the first check.
+        Unless it is urgent, the sessions are checked at most once a second. A restored session's expiry period starts
+        at the first check.
         """
-        if now_ms - self._looked_ms < 1000:
+        if now_ms - self._looked_ms < 1000 and not is_urgent:
             return []
         self._looked_ms = now_ms
         out = []
         for session in self._sessions.values():
             if session.window or session.frozen_to is not None:
                 continue
-            if session.is_owned and session.is_known_here and not gate.is_known(owner_of(session.client_id)):
+            if session.is_known_here and session.has_lost_owner(gate):
                 out.append(session)
             elif session.detached_ms is None:
                 session.detached_ms = now_ms

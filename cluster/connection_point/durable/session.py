@@ -49,6 +49,8 @@ from cluster.connection_point.journal import (
 from cluster.connection_point.valid.initial import Initial
 from cluster.language.tree import Scalar
 from cluster.messages import ValidPublication
+from cluster.users.gate import Gate
+from cluster.users.names import owner_of
 from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
@@ -103,6 +105,8 @@ class DurableSession(SessionQueue):
         self.frozen = False
         self.marks: SessionMarks | None = None
         self.publishers = RecentPublishers()
+        self.identity = ""
+        """The `Permission.identity` of the session's user."""
         self.is_owned = False
         """Whether the session has ever belonged to a user.
 
@@ -153,7 +157,7 @@ class DurableSession(SessionQueue):
         session.expires_s = state.expires_s
         session._settlement.max_deliver = state.max_deliver
         session.name = state.name or saved.session
-        session.is_owned, session.receives = state.owned, state.receives
+        session.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
         session.mqtt = state.mqtt
         session.context = state.context
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
@@ -330,10 +334,14 @@ class DurableSession(SessionQueue):
     def save_normal_form(self, number: int, normal_form: bytes) -> None:
         self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
-    def mark_owned(self) -> None:
-        if not self.is_owned:
-            self.is_owned = True
+    def mark_owned(self, identity: str) -> None:
+        if not self.is_owned or identity not in ("", self.identity):
+            self.is_owned, self.identity = True, identity
             self.save()
+
+    def has_lost_owner(self, gate: Gate) -> bool:
+        """Return whether the session's user has been removed, even if a new user has the name."""
+        return self.is_owned and gate.has_removed(owner_of(self.client_id), self.identity)
 
     def close(self, number: int) -> None:
         """Remove a subscription from memory and from disk."""
@@ -631,7 +639,7 @@ class DurableSession(SessionQueue):
         self.name, self.receives = state.name, state.receives
         self.mqtt = state.mqtt
         self.publishers.inherit(state.publishers)
-        self.is_owned = self.is_owned or state.owned
+        self.is_owned, self.identity = self.is_owned or state.owned, state.identity or self.identity
         self._losses.unreported = dict(state.untold)
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
         delivery_progress = self._delivery_progress
@@ -749,6 +757,7 @@ class DurableSession(SessionQueue):
             context=self.context,
             context_valid=sorted(self.context_valid),
             publishers=self.publishers.listed(),
+            identity=self.identity,
         )
 
     def on_disk(self, receipt: Any) -> None:

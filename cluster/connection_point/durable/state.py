@@ -48,6 +48,7 @@ class SavedState(msgspec.Struct, array_like=True):
     context_valid: list[int] = []
     publishers: list[tuple[str, int]] | None = None
     """(publisher, instance) of the session's recent notifications; None if they are unknown or too many to list."""
+    identity: str = ""
 
     @property
     def sent(self) -> int:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from cluster.connection_point.interest.peers import Peers
 from cluster.connection_point.interest.wishes import Wish, Wishes, decoded
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.table import ClientTable
 from cluster.interest.announcement import Announcement
 from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, with_filter
@@ -23,6 +24,7 @@ from cluster.interest.directory import SourceDirectory
 from cluster.language import decode_normal
 from cluster.language.normal import Conjunction
 from cluster.messages.interest import AnnouncedSource, SourcesChanged, SourcesWanted
+from cluster.users.names import owner_of
 
 BEHIND_MS = 1000
 STORM = 100
@@ -69,6 +71,8 @@ class KnownSources:
         self.by_client: dict[str, dict[Key, KnownSource]] = {}
         self.counts: Counter[int] = Counter()
         """The number of sources by slot."""
+        self.user_counts: Counter[tuple[int, str]] = Counter()
+        """The number of sources by slot and user."""
         self.wishes: Wishes | None = None
         self._boxes: Boxes[KnownSource] = Boxes()
         self._new_wishes: OrderedDict[Wish, None] = OrderedDict()
@@ -120,6 +124,7 @@ class KnownSources:
         source = self.sources[key] = KnownSource(slot, announced, announcement)
         source.row = self._boxes.add(source_box(announcement), source)
         self.counts[slot] += 1
+        self.user_counts[slot, owner_of(announced.client_id)] += 1
         self.by_client.setdefault(announced.client_id, {})[key] = source
         if self._wants_all:
             self._want_for_now(source)
@@ -130,6 +135,7 @@ class KnownSources:
         source = self.sources.pop(key, None)
         if source is not None:
             self.counts[source.slot] -= 1
+            decrement(self.user_counts, (source.slot, owner_of(source.announced.client_id)))
             self._listing.remove(key)
             self._boxes.remove(source.row)
             self._set_witness(source, None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass, field
 from functools import partial, reduce
 
@@ -15,6 +15,7 @@ from cluster.connection_point.interest.peers import Peers
 from cluster.connection_point.interest.roles import check_sizes, permitted
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.output import Output
 from cluster.errors import FilterError, RefusedError
 from cluster.interest.announcement import Announcement, without
@@ -22,6 +23,7 @@ from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, form_of, includes
 from cluster.language import encode_normal, tree_of_normal
 from cluster.language.printer import text_of
 from cluster.messages.interest import AnnouncedSource, SourcesChanged, SourcesWanted
+from cluster.quota import share_of
 from cluster.users.permission import Permission
 from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, Refused
 
@@ -82,6 +84,7 @@ class OwnSources:
         self._last_id = 0
         self.by_id: dict[int, OwnSource] = {}
         self._by_session: dict[int, dict[int, OwnSource]] = {}
+        self._user_counts: Counter[str] = Counter()
         self._announced: dict[int, AnnouncedSource] = {}
         self._withdrawn: dict[int, bool] = {}
         self.changed: dict[int, None] = {}
@@ -95,7 +98,7 @@ class OwnSources:
 
     # Frames -------------------------------------------------------------------------------------------------------
 
-    def advertise(self, session: Session, frame: Advertise, remote_sources: int) -> None:
+    def advertise(self, session: Session, frame: Advertise, remote_sources: int, remote_of_user: int) -> None:
         """Announce a source or replace its announcement, or reply why its interest will stay unknown."""
         former = self._by_session.get(session.key, {}).get(frame.number)
         try:
@@ -105,7 +108,7 @@ class OwnSources:
                 former.announced = self._announced[former.announced.id] = replace(former.announced, card=frame.card)
                 return
             self.withdraw(session, frame.number)
-            warning = self._excess(session, remote_sources)
+            warning = self._excess(session, remote_sources, remote_of_user)
             if not warning:
                 self._open(session, frame, former)
                 return
@@ -120,11 +123,14 @@ class OwnSources:
         self._log.write(f"source not tracked: client {session.client_id!r}", "", reply.warning)
         self._out.write(session, reply)
 
-    def _excess(self, session: Session, remote_sources: int) -> str:
+    def _excess(self, session: Session, remote_sources: int, remote_of_user: int) -> str:
         if len(self._by_session.get(session.key, ())) >= self._limits.sources:
             return f"the client has {self._limits.sources:,} sources (client_limits.sources)"
         if len(self.by_id) + remote_sources >= self._limits.cluster_sources:
             return f"the cluster has {self._limits.cluster_sources:,} sources (client_limits.cluster_sources)"
+        held = self._user_counts[user := session.permission.user] + remote_of_user
+        if user and held >= share_of(user, self._limits.cluster_sources, len(self.by_id) + remote_sources - held):
+            return f"the user has {held:,} sources, its share of client_limits.cluster_sources"
         return ""
 
     def _open(self, session: Session, frame: Advertise, former: OwnSource | None) -> OwnSource:
@@ -156,6 +162,7 @@ class OwnSources:
             session, frame, permission, announced, announcement, answers, not_before_ms, reply_ms, warning
         )
         self.by_id[announced.id] = self._by_session.setdefault(session.key, {})[frame.number] = source
+        self._user_counts[permission.user] += 1
         self.changed[announced.id] = None
         return source
 
@@ -164,6 +171,7 @@ class OwnSources:
         source = self._by_session.get(session.key, {}).pop(number, None)
         if source is not None:
             del self.by_id[source.announced.id]
+            decrement(self._user_counts, source.permission.user)
             self._announced.pop(source.announced.id, None)
             self._withdrawn[source.announced.id] = is_lost and (source.sent != WANTS_ALL or source.heard < source.round)
             if not self._by_session[session.key]:

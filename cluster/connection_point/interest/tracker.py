@@ -68,7 +68,9 @@ class InterestTracker:
         match frame:
             case frames.Advertise():
                 remote = len(self.known.sources) - self.known.counts[self._membership.slot]
-                self._own.advertise(session, frame, remote)
+                others = (slot for slot in self._peers.slots if slot != self._membership.slot)
+                of_user = sum(self.known.user_counts[slot, session.permission.user] for slot in others)
+                self._own.advertise(session, frame, remote, of_user)
                 return ADVERTISE_US + len(frame.filter) + MERGE_US * (Work.merges - merges)
             case frames.Unadvertise(number):
                 self._own.withdraw(session, number)

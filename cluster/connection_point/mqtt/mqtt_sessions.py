@@ -145,7 +145,7 @@ class MqttSessions:
 
     def _publish(self, session: Session, will: DetachedPublication, guest: GuestLogin | None) -> None:
         permission = self._gate.owner_permission(session.client_id, guest)
-        if permission is not None:
+        if permission is not None and not session.as_durable.has_lost_owner(self._gate):
             self._publishers.publish(session, permission, will)
             # Until the will is deleted from disk, a restart would publish it again.
             self._journal.then(partial(self._finished.add, (session.client_id, will.instance)))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
+from typing import Any
 
 from cluster.connection_point.delivery.queue.outbox import REASONS
 from cluster.folding import skips
@@ -39,3 +41,11 @@ def count_drops(counters: Counters, counts: Mapping[str, int]) -> None:
     for reason, count in counts.items():
         counters["dropped"] += count
         counters[DROPPED_FOR[reason]] += count
+
+
+def decrement(counts: Counter[Any], key: object) -> None:
+    """Decrement a count and delete it at zero. `Counter.__isub__` would scan all keys."""
+    if counts[key] > 1:
+        counts[key] -= 1
+    else:
+        counts.pop(key, None)

@@ -118,7 +118,7 @@ class ReceivePermissions:
         session.permission = permission
         self._charge(session, permission.user)
         if permission.user:
-            session.queue.mark_owned()
+            session.queue.mark_owned(permission.identity)
         former, subscriptions.permission = subscriptions.permission, permission
         if former is None and not subscriptions.held and not subscriptions.closed_any:
             return  # the session is new
@@ -153,10 +153,10 @@ class ReceivePermissions:
         """Apply its owner's current permission to a disconnected durable session.
 
         If the owner has no permission, the session waits. The user may be disabled, may be an external user who must
-        log in first, or may be added later.
+        log in first, or may be added later. The session of a removed user waits to be deleted.
         """
         permission = self._gate.owner_permission(session.client_id, session.guest)
-        if permission is None:
+        if permission is None or (session.durable is not None and session.durable.has_lost_owner(self._gate)):
             self._charge(session, owner_of(session.client_id))
             return
         if permission is EVERYTHING_ALLOWED and session.durable is not None and not session.durable.is_owned:

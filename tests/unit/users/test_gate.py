@@ -193,10 +193,10 @@ def test_a_change_names_those_whose_permission_is_another_one() -> None:
 
     assert made.install(users(4, pza=None, lab=User(role="district", certificate="lab"))) == {"pza", "lab"}
     assert made.permission("pza") is None
-    assert not made.is_known("pza")
+    assert made.has_removed("pza", "")
     assert made.install(users(5, lab=User(role="district", certificate="lab", disabled=True))) == {"pza", "lab"}
     assert made.permission("lab") is None
-    assert made.is_known("lab")
+    assert not made.has_removed("lab", "")
     assert made.version == 5
     assert made.install(Users(0, b"")) == {"", "pza", "maria", "away", "gateway", "old-gateway", "lab"}
 

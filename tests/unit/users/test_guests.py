@@ -151,7 +151,7 @@ def test_guests_end_with_what_has_let_them_in() -> None:
     assert valid(users={name: User(role="operator", disabled=True) for name in ("luis", "ana")}) == []
     assert valid(users=dict.fromkeys(("luis", "ana", "eva"), DOCUMENT.users["boss"])) == [], "others have the names"
     assert valid(hook=None, tokens=None) == []
-    assert not made.is_known("ana")
+    assert made.has_removed("ana", "")
 
 
 @pytest.mark.parametrize("name", ["f:6f1c1d0e-8a5b-4c3d-9e2f-0a1b2c3d4e5f:ana", "auth0|abc"])

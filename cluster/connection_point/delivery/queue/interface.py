@@ -91,5 +91,5 @@ class SessionQueue(ABC):
     def save_normal_form(self, number: int, normal_form: bytes) -> None:  # noqa: B027
         """Write a subscription's normalised filter to disk, after the user's permission or `$names` have changed."""
 
-    def mark_owned(self) -> None:  # noqa: B027
-        """Record on disk that the session belongs to a user."""
+    def mark_owned(self, identity: str) -> None:  # noqa: B027
+        """Record on disk that the session belongs to the user with this `Permission.identity`."""
