@@ -231,8 +231,8 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import Site
     from cluster.uplink.forms import Route, gateway_stamp
-    from cluster.uplink.privacy.rules import EXPLANATIONS
     from cluster.uplink.reading import Leaves
+    from cluster.uplink.status import EXPLANATIONS
 
     settings = load_edge_settings(file)
     site = Site(load_config(file), replace(settings, upstream=settings.upstream or BrokerSettings("localhost")), file)

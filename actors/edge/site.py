@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,7 +23,7 @@ from actors.edge.settings import EdgeSettings
 from actors.startup.run_files import read_run_file
 from actors.uplink.connection import Dialer
 from actors.uplink.gateway import OUTBOX_FILE, Gateway, running_gateway, topic_prefix
-from cluster.config import Config
+from cluster.config import Config, MqttPayload
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.coordinator.start_gate import SINKS, UPLINK
 from cluster.errors import ConfigError, KittiwakeError
@@ -42,6 +43,7 @@ SUBSCRIBE_S = 10.0
 """How long the start waits for the uplink's local subscriptions."""
 REPORT_S = 2.0
 """The interval at which the coordinator gets the uplink's part of the health verdict."""
+WEBHOOK_PRESETS: Final = ("the-things-stack", "chirpstack")
 
 
 class Site:
@@ -77,7 +79,12 @@ class Site:
         return [SINKS] if self.settings.upstream is None else [SINKS, UPLINK]
 
     def privacy_compiler(self, salt: bytes) -> Callable[[PrivacySettings], Privacy]:
-        payloads = payload_reader(with_devices(self.config))
+        config = with_devices(self.config)
+        # The webhooks of the web server apply their presets even if no payload rule names them.
+        webhooks = [MqttPayload(preset=one) for one in WEBHOOK_PRESETS if config.web.api]
+        payloads = payload_reader(
+            replace(config, mqtt=replace(config.mqtt, payloads=[*config.mqtt.payloads, *webhooks]))
+        )
         return partial(Privacy, salt=salt, payloads=payloads, conditions=definitions_of(self.config))
 
     def series(self) -> Iterator[Series]:

@@ -37,6 +37,7 @@ class LinkSettings:
     """Everything that `kittiwake link` is given.
 
     Attributes:
+        payloads: The payload rules. Without them, those of a source cluster count as unknown.
         name: Names the other end in client ids and in the default directory. "" uses its host and port.
         rules: A file with a section `privacy`, which applies from the source to the destination.
     """
@@ -45,7 +46,7 @@ class LinkSettings:
     destination: BrokerSettings
     options: LinkOptions = field(default_factory=LinkOptions)
     outbox: OutboxSettings = field(default_factory=OutboxSettings)
-    payloads: PayloadReader = field(default_factory=PayloadReader)
+    payloads: PayloadReader | None = None
     name: str = ""
     directory: Path | None = None
     rules: Path | None = None
@@ -93,12 +94,15 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
     if rules.error:
         raise ConfigError(rules.error)
     link = Link(await cluster_id(own.dialer), settings.name or other.name, settings.options)
-    from_mqtt = partial(link.from_mqtt, settings.payloads, time.time_ns() // 1000 - uptime_us())
+    payloads = settings.payloads or PayloadReader()
+    from_mqtt = partial(link.from_mqtt, payloads, time.time_ns() // 1000 - uptime_us())
     forward = from_mqtt() if source.is_mqtt else link.to_mqtt() if destination.is_mqtt else link.to_cluster()
     folder = f"{link.cluster}-{'from' if source.is_mqtt else 'to'}-{re.sub(r'[^A-Za-z0-9.-]+', '-', link.name)}"
     directory = settings.directory or links_directory() / folder
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    compile_rules = partial(Privacy, salt=site_salt(directory), payloads=settings.payloads)
+    compile_rules = partial(
+        Privacy, salt=site_salt(directory), payloads=payloads if source.is_mqtt else settings.payloads
+    )
     async with contextlib.AsyncExitStack() as stack:
 
         async def start(
@@ -124,7 +128,7 @@ async def running_link(settings: LinkSettings, report: Callable[[str], None]) ->
         running = RunningLink(source, destination, directory, rules, up, back)
         await stack.enter_async_context(serving_uplink(directory, up, running.status))
         stack.callback(asyncio.create_task(rules.follow(compile_rules, up.set_privacy, report)).cancel)
-        stack.callback(asyncio.create_task(_log_payload_notices(settings.payloads)).cancel)
+        stack.callback(asyncio.create_task(_log_payload_notices(payloads)).cancel)
         yield running
 
 

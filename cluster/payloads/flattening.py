@@ -61,7 +61,10 @@ def encoded_bytes(attributes: dict[str, Value]) -> int:
 class Collector:
     """Collects at most `capacity` attributes in `found`, and counts the values that it skips."""
 
-    __slots__ = ("_queued", "_string_bytes", "capacity", "copies", "cut", "found", "lists", "skipped", "skips", "whole")
+    __slots__ = (
+        "_queued", "_string_bytes", "capacity", "copies", "cut", "found", "is_blind", "lists", "skipped", "skips",
+        "whole",
+    )  # fmt: skip
 
     def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
         self.capacity = capacity
@@ -71,7 +74,9 @@ class Collector:
         self.cut = 0
         """How many of the skipped values were sound, but beyond a limit."""
         self.skips: list[tuple[str, str]] = []
-        """The name and the reason for the first skipped values."""
+        """The name and the reason for the first skipped values, or with `traces` for all."""
+        self.is_blind = False
+        """Whether something was skipped that may contain names, which `skips` therefore lacks."""
         self.copies: list[tuple[str, str]] | None = [] if traces else None
         """With `traces`, the pairs of paths under which the same value, object or list was added."""
         self.whole = ""
@@ -88,12 +93,12 @@ class Collector:
         found, capacity = self.found, self.capacity
         for key, value in members:
             if type(key) is not str and (key := key_name(key)) is None:
-                self.skip(prefix, "not named by a text or a number")
+                self.skip(prefix, "not named by a text or a number", has_names=True)
                 continue
             name, kind = prefix + key, type(value)
             if kind is dict or kind is list:
                 if depth >= NESTING or len(name) >= NAME_BYTES:
-                    self.skip(name)
+                    self.skip(name, has_names=True)
                 elif kind is dict:
                     self.add_members(value.items(), name + ".", depth + 1)
                 else:
@@ -113,18 +118,21 @@ class Collector:
                 is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)
                 self.skip(name, _NO_SPACE if is_sound else "broken or binary")
 
-    def skip(self, name: str, reason: str = _NO_SPACE, count: int = 1) -> None:
+    def skip(self, name: str, reason: str = _NO_SPACE, count: int = 1, *, has_names: bool = False) -> None:
         """Count values that do not become attributes. `name` may be the prefix of a list's elements."""
         self.skipped += count
         if reason is _NO_SPACE:
             self.cut += count
-        if count and len(self.skips) < _SKIPS_KEPT:
+        if count and (has_names or not name):
+            self.is_blind = True
+        if count and (len(self.skips) < _SKIPS_KEPT or self.copies is not None):
             self.skips.append((name[:NAME_BYTES].removesuffix("."), reason))
 
     def take_skips(self, other: Collector) -> None:
         """Count the values that another collector has skipped as skipped by this one."""
         self.skipped, self.cut = self.skipped + other.skipped, self.cut + other.cut
-        self.skips += other.skips[: _SKIPS_KEPT - len(self.skips)]
+        self.skips += other.skips[: _SKIPS_KEPT - len(self.skips)] if self.copies is None else other.skips
+        self.is_blind |= other.is_blind
 
     def put_first(self, attributes: dict[str, Value]) -> None:
         """Add attributes that take precedence. If there are then too many, the last ones are dropped."""
@@ -141,7 +149,7 @@ class Collector:
 
     def queue_list(self, elements: list[Any], prefix: str = "", depth: int = 0) -> None:
         if self._queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
-            self.skip(prefix, count=len(elements))
+            self.skip(prefix, count=len(elements), has_names=True)
         elif elements:
             self._queued += 1
             heapq.heappush(self.lists, (len(elements), self._queued, prefix, elements, depth))
@@ -156,7 +164,8 @@ class Collector:
             taken = elements[: max(min(steps, self.capacity - len(found)), 0)]
             steps -= len(taken)
             if length > len(taken):
-                self.skip(prefix, count=length - len(taken))
+                has_names = self.copies is not None and not {dict, list}.isdisjoint(map(type, elements[len(taken) :]))
+                self.skip(prefix, count=length - len(taken), has_names=has_names)
             if taken and type(taken[0]) is dict:
                 short = "" if prefix == f"{SENSOR_COMMUNITY_LIST}." else prefix
                 self.add_members(named_values(taken), short, depth)

@@ -146,6 +146,11 @@ class PayloadReader:
         return self._devices[0]
 
     @property
+    def meanings(self) -> list[TopicMeaning]:
+        """How each rule reads its payloads, apart from what depends on the topic."""
+        return [rule.general for rule in self._rules]
+
+    @property
     def left_out(self) -> int:
         """The number of payload values that did not become attributes."""
         return self.losses.skipped
@@ -248,7 +253,11 @@ class PayloadReader:
 
     def describe(self, topic: str, payload: bytes, content_type: str | None = None, user: str = "") -> list[Described]:
         """Like `readings_again`, but also report which names share a value, and what was skipped. This is slow."""
-        message = _Message(topic, payload, self.meaning(topic), content_type, user, _NOTHING_FIXED)
+        meaning = self.meaning(topic)
+        is_flat = meaning.is_plain and payload.rfind(b"{") == 0
+        if is_flat and (found := self._read_flat(payload, self.attributes_max - 1 - len(meaning.attributes))):
+            return [Described({**found, **meaning.attributes, "topic": topic}, {}, 0, [], False)]
+        message = _Message(topic, payload, meaning, content_type, user, _NOTHING_FIXED)
         return [described(*one) for one in self._read_again(message, traces=True)]
 
     def _read_again(self, message: _Message, *, traces: bool) -> list[tuple[dict[str, Value], Collector]]:

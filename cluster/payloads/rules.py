@@ -87,7 +87,7 @@ class CompiledRule:
         mapping = ValueMapping(sources, rule.numbers, rule.timezone) if sources or rule.numbers else None
         root = tuple(rule.root.split(".")) if rule.root else ()
         is_plain = not (root or mapping or has_devices) and rule.format in (AUTO, "json")
-        self._meaning = TopicMeaning(
+        self.general = TopicMeaning(
             {}, root, rule.value, rule.format, rule.lists, mapping, is_plain, rule.preset is not None, rule.split
         )
 
@@ -97,10 +97,10 @@ class CompiledRule:
         if found is None or (self._unless is not None and self._unless.search(topic)):
             return None
         levels = dict(zip(self._names, found.groups(), strict=True))
-        value = _PLACE.sub(lambda place: levels[place[1]], self._meaning.value)
+        value = _PLACE.sub(lambda place: levels[place[1]], self.general.value)
         if not value or value == "topic" or len(value.encode()) > NAME_BYTES:
             value = "value"
-        return msgspec.structs.replace(self._meaning, attributes=levels, value=value)
+        return msgspec.structs.replace(self.general, attributes=levels, value=value)
 
 
 def compile_rules(rules: tuple[PayloadRule, ...], has_devices: bool) -> list[CompiledRule]:

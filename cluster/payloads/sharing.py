@@ -17,7 +17,9 @@ class Described(NamedTuple):
     skipped: int
     """The number of values that did not become attributes."""
     skips: list[tuple[str, str]]
-    """The name and the reason for the first of them."""
+    """The name and the reason for each of them, or for the list that it is in."""
+    is_blind: bool
+    """Whether they may contain further names."""
 
 
 def described(attributes: dict[str, Value], collector: Collector) -> Described:
@@ -25,7 +27,8 @@ def described(attributes: dict[str, Value], collector: Collector) -> Described:
     groups = {name: {name} for name in attributes}
     for path, other_path in collector.copies or ():
         # A copied object or list shares each of its members. The empty path stands for the whole reading.
-        members = [name for name in attributes if not path or name == path or name.startswith(f"{path}.")]
+        prefix = path and f"{path}."
+        members = [path] if path in attributes else [name for name in attributes if name.startswith(prefix)]
         for name in members:
             other = other_path + name[len(path) :] if path else f"{other_path}.{name}"
             if other in groups and groups[other] is not groups[name]:
@@ -33,4 +36,5 @@ def described(attributes: dict[str, Value], collector: Collector) -> Described:
                 groups |= dict.fromkeys(merged, merged)
     whole = {collector.whole} & attributes.keys()
     shared = {name: (group | whole if name != "topic" else group) - {name} for name, group in groups.items()}
-    return Described(attributes, {name: one for name, one in shared.items() if one}, collector.skipped, collector.skips)
+    shared = {name: one for name, one in shared.items() if one}
+    return Described(attributes, shared, collector.skipped, collector.skips, collector.is_blind)

@@ -12,6 +12,23 @@ INTEREST_SHOWN = 100
 TAKEN, SENT, UNWANTED, REFUSED, NOT_RETAINED = "taken", "sent", "unwanted", "refused", "not_retained"
 WITHHELD, DROPPED = "withheld:", "dropped:"
 """The outcomes that are counted. The last two are followed by the privacy rule or the reason."""
+EXPLANATIONS = {
+    "readings": "`readings` does not include it",
+    "batch": "`readings` does not include every reading of its payload; a payload rule with `split` separates them",
+    "results": "it is the result of a condition that `results` does not release",
+    "derived": "it is the result of a condition that has used a hidden value under another name",
+    "redefined": "it is the result of an earlier definition of a condition, which may reveal what the rules hide",
+    "never": "`never` is true for it",
+    "unknown": "`never` is unknown for it, because an attribute is missing or has another type",
+    "skipped": "`never` cannot be tested, because a part of its payload is malformed or beyond the limits",
+    "coarsen": "an attribute of `coarsen` is not a number, a whole place or a time",
+    "payload": "its payload gives no attributes, so the rules cannot check it; `raw` can release it",
+    "internal": "it is the state of the NGSI server, which never leaves",
+    "withdrawal": "it withdraws a retained reading, which is applied upstream only if that reading has left",
+}
+"""Why a reading stays on the site, by the label of its counter."""
+UNDECIDED = ("batch", "derived", "unknown", "skipped", "coarsen", "payload")
+"""The labels that the status explains, because the owner may not have meant these readings to stay."""
 
 
 class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,6 +96,7 @@ def status_lines(status: UplinkStatus) -> list[str]:
         ("outbox", f"{outbox}; {status.numbered:,} unacknowledged"),
         ("totals", totals),
     ]
+    rows += [("withheld", f"{one}: {EXPLANATIONS[one]}") for one in UNDECIDED if status.withheld.get(one)]
     if ahead_s := status.clock_ahead_s:
         side = "ahead" if ahead_s > 0 else "behind"
         rows.append(("clock", f"{duration_text(abs(ahead_s))} {side}; the times of readings are corrected"))

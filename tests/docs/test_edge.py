@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from cluster.uplink.privacy.rules import EXPLANATIONS
+from cluster.uplink.status import EXPLANATIONS
 from tests.manual import blocks, code, page, table
 
 PRIVACY, HOW_TO = page("reference/privacy.md"), page("how-to/raspberry-pi-gateway.md")

@@ -12,7 +12,9 @@ from typing import Any
 
 import msgspec
 
+from cluster.payloads.influx import looks_like_lines
 from cluster.payloads.text import number_of, short_text
+from cluster.payloads.ultralight import looks_like_measures
 from cluster.wire.content import Content
 
 MASK = "_"
@@ -82,9 +84,9 @@ def is_json_document(value: Any) -> bool:
     return True
 
 
-def is_payload_copy(value: Any, payload: bytes) -> bool:
-    """Return whether an attribute repeats a whole InfluxDB or Ultralight payload, as `value` does for short ones."""
-    return type(value) is str and ("=" in value or "|" in value) and value == short_text(payload)
+def is_lines(value: Any) -> bool:
+    """Return whether an attribute is in the InfluxDB or Ultralight syntax, as `value` is for short such payloads."""
+    return type(value) is str and (looks_like_lines(value) or looks_like_measures(value))
 
 
 def masked(text: str, private_values: Iterable[Any]) -> str:

@@ -8,7 +8,8 @@ waits in the outbox with the definitions that computed it, so it is checked agai
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 from zlib import crc32
 
 from msgspec.structs import replace
@@ -16,19 +17,54 @@ from msgspec.structs import replace
 from cluster.conditions.runner import generation_of
 from cluster.config import Config
 from cluster.errors import FilterError
+from cluster.folding.keys import PublisherKey
 from cluster.folding.needs import key_needs, value_needs
 from cluster.folding.query import Query
 from cluster.folding.query_parser import parse_query
 from cluster.language.covering import covers
 from cluster.language.filter import parse
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import ABSENT, GeoAtom, Kinds, OneOf
 from cluster.language.printer import text_of
 from cluster.language.tree import And, Not, Tree, all_of
 from cluster.messages import Definition
-from cluster.uplink.privacy.names import Names
+from cluster.uplink.privacy.copies import TOPIC, is_named_by_data
+from cluster.uplink.privacy.names import Names, paths_of
 from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.uplink.reading import Reading
-from cluster.wire.results import PUBLISHER_PREFIX
+from cluster.wire.results import PUBLISHER_PREFIX, reserved_names
+
+
+class Hiding(NamedTuple):
+    """What the privacy rules hide, as far as it is known without a reading."""
+
+    never: Tree | None
+    is_removed: Callable[[str], bool]
+    """The test for the paths that `without` or `set` hides, and for their copies."""
+    coarsened: Names
+    copies: Names
+    """The copies of coarsened values."""
+    values: Names
+    """The copies of attributes such as `value`, which stand for different things in different readings."""
+    hides_text: bool
+    hides_numbers: bool
+    hides_publisher: bool
+
+
+class Computed(NamedTuple):
+    """The attribute names that matter in the results of a condition."""
+
+    names: frozenset[str] = frozenset()
+    """The attributes that the condition adds, which `only` keeps."""
+    keys: frozenset[str] = frozenset()
+    """Those among them that repeat the values of `per`."""
+    used: frozenset[str] = frozenset()
+    """The attributes of the readings that the condition and its sources read."""
+    reported: frozenset[str] = frozenset()
+    """Those among them whose exact values they repeat."""
+
+
+NOT_COMPUTED = Computed()
 
 
 def definitions_of(config: Config) -> dict[str, Definition]:
@@ -81,29 +117,72 @@ def with_definitions(reading: Reading, running: Mapping[str, Definition]) -> Rea
     return reading
 
 
-def refusal_of(
-    name: str,
-    definitions: Mapping[str, Definition],
-    never: Tree | None,
-    removed: Names,
-    coarsened: Names,
-) -> str:
+def refusal_of(name: str, definitions: Mapping[str, Definition], hiding: Hiding) -> str:
     """Return why the results of a condition must stay on the site, or "" if they may leave."""
-    for source in _sources(name, definitions):
-        if source not in definitions:
-            return f"{source!r} was not in `conditions` when the edge started"
-        definition = definitions[source]
-        if never is not None and not definition.of and not _excludes(definition, Not(never)):
+    sources = list(_sources(name, definitions))
+    if missing := [source for source in sources if source not in definitions]:
+        return f"{missing[0]!r} was not in `conditions` when the edge started"
+    # Other results contain their reading, which `Privacy` checks. A report contains only its keys and numbers.
+    is_report = any(query_of(definitions[source]).show for source in sources)
+    for source in sources:
+        definition, query = definitions[source], query_of(definitions[source])
+        if hiding.never is not None and not definition.of and not _excludes(definition, Not(hiding.never)):
             return f"{source!r} reads what `never` withholds; a restart excludes that, unless nothing else is left"
-        query = query_of(definition)
-        for attribute in (*key_needs(query), *value_needs(query)):
-            if attribute in removed:
+        keys, reported = key_needs(query), _reported(query, hiding.coarsened)
+        is_per_publisher = query.per is not None and PublisherKey() in query.per.parts
+        if is_per_publisher and hiding.hides_publisher:
+            return f"{source!r} reports the publisher in `per`, which `without` or `only` hides"
+        if is_report and hiding.hides_text and (is_per_publisher or TOPIC in keys):
+            return (
+                f"{source!r} reports whole topics or client ids, which may contain what `without` hides; "
+                "use `per` with an attribute, such as a topic level that a payload rule captures"
+            )
+        has_topic = TOPIC in keys and len(sources) == 1  # so each report has the topic that names its `value`
+        for attribute in (*keys, *value_needs(query)):
+            is_vague = is_report and (is_named_by_data(attribute) or attribute in hiding.values)
+            paths = (
+                _paths(attribute, definition) if is_vague and not (has_topic and attribute == "value") else [attribute]
+            )
+            if paths is None and (hiding.hides_text or (hiding.hides_numbers and attribute in reported)):
+                return (
+                    f"{source!r} uses {attribute}, which may stand for a private value; "
+                    "use the value's own name, or add `topic in (...)` or `missing topic` to the filter"
+                )
+            if any(map(hiding.is_removed, paths or ())):
                 return f"{source!r} uses {attribute}, which `without` or `set` hides"
-        shown = tuple(one for one in query.show or () if one.name not in coarsened)
-        for attribute in (*key_needs(query), *value_needs(Query(rule="show", show=shown))):
-            if attribute in coarsened:
+            if attribute in reported and any(one in hiding.coarsened or one in hiding.copies for one in paths or ()):
                 return f"{source!r} reports {attribute} in `per` or `show` more precisely than `coarsen` allows"
     return ""
+
+
+def _reported(query: Query, coarsened: Names) -> set[str]:
+    """Return the attributes whose values a rule repeats in `per` or `show` under names that are not coarsened."""
+    shown = tuple(one for one in query.show or () if one.name not in coarsened)
+    return {*key_needs(query), *value_needs(Query(rule="show", show=shown))}
+
+
+def _paths(attribute: str, definition: Definition) -> list[str] | None:
+    """Return the paths that an attribute such as `value` has in the input of a condition, or None if unknown."""
+    paths = [attribute]
+    for atoms in parse(definition.filter, WIDEST_LIMITS).normal_form:
+        tests = [one for one in atoms if not isinstance(one, GeoAtom) and one.attribute == TOPIC]
+        topics = [topic for one in tests if isinstance(one, OneOf) and not one.negated for topic in one.values]
+        if attribute.endswith(".value") or not (topics or Kinds(TOPIC, ABSENT) in tests):
+            return None
+        paths += (paths_of({TOPIC: topic, "value": 0})["value"] for topic in topics)
+    return paths
+
+
+def computed_of(definitions: tuple[Definition, ...], coarsened: Names) -> Computed:
+    """Describe the results of the first definition, which consumes the others."""
+    own, queries = definitions[0], [query_of(one) for one in definitions]
+    reserved = reserved_names(own.name)
+    return Computed(
+        reserved | {one.name for one in queries[0].show or ()},
+        frozenset(name for name in reserved if name.startswith("key")),
+        frozenset(name for one in queries for name in (*key_needs(one), *value_needs(one))),
+        frozenset(name for one in queries for name in _reported(one, coarsened)),
+    )
 
 
 def query_of(definition: Definition) -> Query:

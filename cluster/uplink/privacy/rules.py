@@ -1,47 +1,35 @@
 """Applies the owner's privacy rules to a reading before it leaves the site.
 
 The rules guarantee that a removed or coarsened value leaves in no other form that the broker knows of: not at another
-depth of the payload, not as a copy made by a payload rule, and not in the raw payload, the properties, the topic, the
-key or the client id. A reading that a rule cannot decide stays on the site.
+depth of the payload, not as a copy (`copies.py`), and not in the raw payload, the properties, the topic, the key, the
+client id or the result of a condition. A reading that a rule cannot decide stays on the site.
 """
 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any, Final
 
-from cluster.config.ngsi import RECORD_ATTRIBUTES
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
 from cluster.language.normal import ABSENT, NOTHING, AnyAtom, GeoAtom, Kinds, NormalForm
 from cluster.language.tree import EVERYTHING, Not, Tree, attributes_of
 from cluster.messages import Definition
 from cluster.mqtt.publishing import retained_key
+from cluster.payloads.mapping import ValueMapping
 from cluster.payloads.reader import PayloadReader
-from cluster.payloads.rules import TopicMeaning
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
-from cluster.uplink.privacy.names import Names, nested_views, paths_of
-from cluster.uplink.privacy.payloads import checked_content, is_json_document, is_payload_copy, masked
-from cluster.uplink.privacy.results import query_of, refusal_of
+from cluster.uplink.privacy.copies import TOPIC, Account, is_named_by_data, spellings, with_copies
+from cluster.uplink.privacy.names import CACHED_PATHS, Names, nested_views, paths_of
+from cluster.uplink.privacy.payloads import checked_content, is_json_document, is_lines, masked
+from cluster.uplink.privacy.results import NOT_COMPUTED, Computed, Hiding, computed_of, refusal_of
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
 from cluster.uplink.reading import Leaves, Reading, Withheld
-from cluster.wire.results import HIDDEN, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, reserved_names
+from cluster.wire.reserved import RECORD_ATTRIBUTES
+from cluster.wire.results import HIDDEN, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 
-EXPLANATIONS: Final = {
-    "readings": "`readings` does not include it",
-    "results": "it is the result of a condition that `results` does not release",
-    "redefined": "it is the result of an earlier definition of a condition, which may reveal what the rules hide",
-    "never": "`never` is true for it",
-    "unknown": "`never` is unknown for it, because an attribute is missing or has another type",
-    "coarsen": "an attribute of `coarsen` is not a number, a whole place or a time",
-    "payload": "its payload gives no attributes, so the rules cannot check it; `raw` can release it",
-    "internal": "it is the state of the NGSI server, which never leaves",
-    "withdrawal": "it withdraws a retained reading, which is applied upstream only if that reading has left",
-}
-"""Why a reading stays on the site, by the label of its counter."""
-
-TOPIC: Final = "topic"
 PUBLISHER_NAMES: Final = ("edge.publisher", "origin.publisher")
 RESULT_TIMES: Final = ("at", "since")
 INTERNAL_KEYS: Final = ("ngsi#writer", "ngsi#subscription#")
@@ -54,7 +42,7 @@ class Privacy:
 
     Args:
         salt: A secret of the site, with which keys are hashed. It must stay the same across restarts.
-        payloads: The broker's payload rules, which may copy values to other names.
+        payloads: The broker's payload rules, which may copy values to other names, or None if they are unknown.
         conditions: The configured conditions as the broker runs them.
 
     Attributes:
@@ -70,7 +58,7 @@ class Privacy:
     ) -> None:
         self.settings = settings
         self._salt = salt
-        self._payloads = payloads or PayloadReader()
+        self._payloads, self._knows_rules = payloads or PayloadReader(), payloads is not None
         self._readings, self._raw = _tree_of(settings.readings), _tree_of(settings.raw)
         self._never = None if settings.never is None else parse(settings.never).tree
         self._never_names = frozenset() if self._never is None else attributes_of(self._never)
@@ -86,10 +74,32 @@ class Privacy:
         self._hides_publisher = any(name in self._without for name in PUBLISHER_NAMES) or (
             self._only is not None and not any(name in self._only for name in PUBLISHER_NAMES)
         )
-        self._hidden = Names((*settings.without, *settings.set))
+        mappings = [one.mapping for one in self._payloads.meanings if one.mapping]
+        self._tests = {one: self._tests_with([one] if one else []) for one in (None, *mappings)}
+        self._hiding = Hiding(
+            self._never,
+            self._tests_with(mappings)[0],
+            self._coarsened,
+            with_copies(self._coarsened.__contains__, mappings),
+            with_copies(is_named_by_data, mappings),
+            hides_text=bool(settings.without),
+            hides_numbers=bool(settings.without or settings.coarsen),
+            hides_publisher=self._hides_publisher,
+        )
         self.refusals = {name: why for name in settings.results if (why := self._refusal(name, conditions or {}))}
-        self._computed: dict[tuple[Definition, ...], frozenset[str] | None] = {(): None}
-        """A cache of `_computed_names`."""
+        self._computed: dict[tuple[Definition, ...], Computed | None] = {(): None}
+        """A cache of `_computed_by`."""
+
+    def _tests_with(self, mappings: list[ValueMapping]) -> tuple[Callable[[str], bool], Callable[[str], bool]]:
+        """Return the tests for the paths of removed and of coarsened values, with the copies that the mappings make."""
+        removed, coarsened = (
+            with_copies(self._is_removed, mappings),
+            with_copies(self._coarsened.__contains__, mappings),
+        )
+        return (
+            lru_cache(CACHED_PATHS)(lambda path: self._is_removed(path) or path in removed),
+            lru_cache(CACHED_PATHS)(lambda path: path in self._coarsened or path in coarsened),
+        )
 
     def apply(self, reading: Reading) -> Leaves | Withheld:
         """Return what may leave of a reading, which is changed in place, or the label of the rule that withholds it."""
@@ -101,12 +111,14 @@ class Privacy:
             return Leaves(reading)
         if reading.is_withdrawal:
             return Withheld("withdrawal")
-        if not evaluate(self._readings, reading.attributes):
-            return Withheld("readings")
-        verdicts = self._never_verdicts(reading.attributes)
+        account = Account(reading, self._payloads, knows_rules=self._knows_rules)
+        included = [evaluate(self._readings, one) for one in account.readings()]
+        if not all(included):
+            return Withheld("batch" if included[0] else "readings")
+        verdicts = self._never_verdicts(account.seen)
         if True in verdicts or None in verdicts:
             return Withheld("never" if True in verdicts else "unknown")
-        return self._changed(reading, frozenset())
+        return self._changed(reading, account, NOT_COMPUTED)
 
     def local_filter(self, interest: NormalForm) -> NormalForm:
         """Return a filter that holds for every raw reading which satisfies `interest` after `apply`.
@@ -138,40 +150,51 @@ class Privacy:
         name = reading.publisher.removeprefix(PUBLISHER_PREFIX)
         if name not in self.settings.results:
             return Withheld("results")
-        if (computed := self._computed_names(reading.computed_by)) is None:
+        if (computed := self._computed_by(reading.computed_by)) is None:
             return Withheld("results" if name in self.refusals else "redefined")
-        if True in self._never_verdicts(reading.attributes):
-            return Withheld("never")
         reading.attributes.pop(SCOPE_ATTRIBUTE, None)
         for one in RESULT_TIMES if self._interval_s else ():
             if one in reading.attributes:
                 reading.attributes[one] = interval_start_s(reading.attributes[one], self._interval_s)
+        account = Account(reading, self._payloads, knows_rules=self._knows_rules)
+        if True in self._never_verdicts(account.seen):
+            return Withheld("never")
         # The key's generation is left out, so that a redefined condition replaces its former results.
         reading.key = reading.key and self._hashed(f"{name}/{reading.key.rpartition('/')[2]}")
-        return self._changed(reading, computed)
+        return self._changed(reading, account, computed)
 
     def _refusal(self, name: str, definitions: Mapping[str, Definition]) -> str:
-        return refusal_of(name, definitions, self._never, self._hidden, self._coarsened)
+        return refusal_of(name, definitions, self._hiding)
 
-    def _computed_names(self, computed_by: tuple[Definition, ...]) -> frozenset[str] | None:
-        """Return the attributes that a condition computes, which `only` keeps, or None if its results must stay."""
-        if computed_by not in self._computed:
-            own = computed_by[0]
-            names = reserved_names(own.name) | {one.name for one in query_of(own).show or ()}
-            is_refused = self._refusal(own.name, {one.name: one for one in computed_by})
-            self._computed[computed_by] = None if is_refused else names
-        return self._computed[computed_by]
+    def _computed_by(self, definitions: tuple[Definition, ...]) -> Computed | None:
+        """Describe the results of the first definition, or return None if they must stay."""
+        if definitions not in self._computed:
+            is_refused = self._refusal(definitions[0].name, {one.name: one for one in definitions})
+            self._computed[definitions] = None if is_refused else computed_of(definitions, self._coarsened)
+        return self._computed[definitions]
 
-    def _changed(self, reading: Reading, computed: frozenset[str]) -> Leaves | Withheld:
-        """Apply the rules that change a reading. `computed` names the attributes that a condition has computed."""
-        raw, content = reading.attributes, reading.content
+    def _changed(self, reading: Reading, account: Account, computed: Computed) -> Leaves | Withheld:
+        """Apply the rules that change a reading."""
+        if account.is_blind and self._never is not None:
+            return Withheld("skipped")
+        raw, content, meaning = reading.attributes, reading.content, account.meaning
         topic = raw.get(TOPIC)
-        meaning = self._payloads.meaning(topic) if type(topic) is str else TopicMeaning({})
+        # The definition does not show all that a condition uses: `value`, for example, is named by each topic.
+        is_removed, is_coarsened = self._tests[meaning.mapping]
+        removed, coarsened = account.named(is_removed, computed.used), account.named(is_coarsened, computed.used)
+        if removed & computed.used or coarsened & computed.reported:
+            return Withheld("derived")
+        secret = (removed | coarsened) & account.seen.keys()
+        secret |= account.copies(secret) - computed.names
         try:
-            attributes, private = self._changed_attributes(raw, meaning, computed)
+            attributes, private = self._changed_attributes(raw, account.seen, secret, computed)
         except UndecidedError:
             return Withheld("coarsen")
-        is_changed = not raw.items() <= attributes.items()
+        # A private value may also be in the part of a payload that has given no attributes.
+        is_changed = not raw.items() <= attributes.items() or not secret <= raw.keys()
+        is_changed |= account.is_blind and self._hides_values
+        if is_changed and type(topic) is str and is_lines(whole := raw.get(meaning.value)):
+            attributes = {name: one for name, one in attributes.items() if one != whole}
         is_checked = self._has_rules and (is_changed or not evaluate(self._raw, raw))
         if is_checked:
             attributes = {
@@ -180,14 +203,12 @@ class Privacy:
         if content is not None and TOPIC not in attributes:
             content = None
         elif content is not None and is_checked:
-            if is_changed and is_payload_copy(raw.get(meaning.value), content.payload):
-                attributes.pop(meaning.value, None)
             own = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
             if (content := checked_content(content, own, attributes, meaning.value)) is None:
                 return Withheld("payload")
         if type(topic) is str and type(attributes.get(TOPIC)) is str and reading.key == retained_key(topic):
             reading.key = retained_key(attributes[TOPIC])
-        elif reading.key and self._hides_values and not computed:
+        elif reading.key and self._hides_values and not computed.names:
             reading.key = self._hashed(reading.key)
         if self._hides_publisher or masked(reading.publisher, private) != reading.publisher:
             reading.publisher, reading.instance, reading.sequence = "", 0, 0
@@ -199,32 +220,39 @@ class Privacy:
         return Leaves(reading, reading.time_us + interval_us)
 
     def _changed_attributes(
-        self, raw: Mapping[str, Any], meaning: TopicMeaning, computed: frozenset[str]
+        self, raw: Mapping[str, Any], seen: Mapping[str, Any], secret: set[str], computed: Computed
     ) -> tuple[dict[str, Any], list[Any]]:
-        """Return the attributes that leave, and the raw values that the rules hide. Raises UndecidedError."""
+        """Return the attributes that leave, and the raw values that the rules hide. Raises UndecidedError.
+
+        Args:
+            secret: The names in `seen` whose values leave coarsened or not at all.
+        """
         paths = paths_of(raw)
-        removed = {name for name, path in paths.items() if self._is_removed(path)}
-        for name, sources in meaning.mapping.sources.items() if meaning.mapping else ():
-            copies = (name, *sources)
-            if any(self._is_removed(one) or one in self._coarsened for one in copies):
-                removed.update(one for one in copies if one != TOPIC and one not in self._coarsened)
         attributes = {
             name: value
             for name, value in raw.items()
-            if name not in removed and (self._only is None or name in self._only or name in computed)
+            if (name not in secret or (paths[name] in self._coarsened and not self._is_removed(paths[name])))
+            and (self._only is None or name in self._only or name in computed.names)
         }
-        private = [raw[name] for name in removed & raw.keys() if raw[name] != self.settings.set.get(name)]
         for coarsener in self._coarseners:
             coarsened = coarsener.coarsened(attributes, paths)
-            exact = {attributes[name] for name, value in coarsened.items() if value != attributes[name]}
-            if coarsener.is_place:  # a payload's envelope gives the position under its own names too
-                copied = {value for value in exact if value % 1}
-                attributes = {name: one for name, one in attributes.items() if name in coarsened or one not in copied}
+            if coarsener.is_place:  # two coordinates are never equal by chance, whoever has copied them
+                exact = {raw[name] for name, value in coarsened.items() if value != raw[name] and raw[name] % 1}
+                attributes = {
+                    name: one
+                    for name, one in attributes.items()
+                    if name in coarsened or not exact or exact.isdisjoint(spellings(one))
+                }
             attributes |= coarsened
-            private += exact
-        if type(attributes.get(TOPIC)) is str:
-            attributes[TOPIC] = masked(attributes[TOPIC], private)
-        return attributes | self.settings.set, private
+        left = attributes | self.settings.set
+        private = [seen[name] for name in secret if left.get(name) != seen[name]]
+        levels = f"/{raw.get(TOPIC, '')}/"
+        for name, value in attributes.items() if private else ():
+            if type(value) is str and name in computed.keys:
+                left[name] = ", ".join(masked(part, private) for part in value.split(", "))
+            elif type(value) is str and f"/{value}/" in levels:  # the topic, its captured levels, and their copies
+                left[name] = masked(value, private)
+        return left | self.settings.set, private
 
     def _is_removed(self, path: str) -> bool:
         return path in self._without or f".{path}".endswith(self._set_suffixes) or path.startswith(HIDDEN)

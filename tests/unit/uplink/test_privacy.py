@@ -20,9 +20,10 @@ from cluster.ngsi.publication import SUBSCRIPTION
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.uplink.privacy.results import definitions_of, with_definitions, with_private_input_excluded
-from cluster.uplink.privacy.rules import EXPLANATIONS, Privacy
+from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.uplink.reading import Leaves, Reading, Withheld
+from cluster.uplink.status import EXPLANATIONS
 from cluster.wire.content import Content
 
 PLACE = {"place": ["lat", "lon"], "metres": 1000}

@@ -75,15 +75,17 @@ async def test_a_site_with_users_sends_what_its_rules_allow_and_receives_command
             async with aiomqtt.Client("127.0.0.1", home.mqtt_port, username="device", password="device") as device:
                 await device.subscribe("lamp", qos=1)
                 await device.publish("door", '{"kind": "door"}', qos=1)
+                await device.publish("door", '{"open": true}', qos=1)
                 await device.publish("air/Ana", '{"kind": "air", "name": "Ana"}', qos=1)
                 got = await anext(readings)
                 assert (got.attributes["topic"], got.content) == ("h7/air/_", b'{"kind":"air"}')
                 found = await status_when(path, lambda one: one["up"]["sent"] and one["down"]["source_connected"])
                 await app.publish({"topic": "h7/lamp", "on": True})
                 assert json.loads((await anext(device.messages)).payload)["on"] is True
-            assert found["up"]["withheld"] == {"never": 1}
+            assert found["up"]["withheld"] == {"never": 1, "unknown": 1}
             shown = await ask(path, "status")
             assert (shown.exit_code, shown.output.splitlines()[0]) == (0, f"house -> {city.url}")
+            assert "unknown: `never` is unknown for it" in shown.output
             assert (await asyncio.to_thread(uplink_line, home.config))[0].startswith(
                 f"the uplink to {city.url} is connected"
             )

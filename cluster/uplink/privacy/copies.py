@@ -1,0 +1,177 @@
+"""Finds the attributes of a reading that repeat a private value under another name.
+
+There are three kinds of evidence:
+
+* **Names.** A payload rule copies between names, and some values are named by their neighbours or by the topic.
+* **The payload reader's report**, for a reading that still has its payload.
+* **Equal values**, for what the report does not cover: a reading of a split message, a webhook's uplink, a condition's
+  result, or a copy that the payload rules of another cluster have made. Values are also equal by chance, and removing
+  those would lose data and reveal the hidden value. So one of the two names must be one that a reader may have made.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from cluster.payloads.decoded import CUT, TooManyReadingsError
+from cluster.payloads.degrees import degrees_of
+from cluster.payloads.flattening import NAME_KEYS
+from cluster.payloads.mapping import ValueMapping
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import TopicMeaning
+from cluster.payloads.sharing import Described
+from cluster.payloads.sparkplug import is_sparkplug_topic
+from cluster.payloads.text import number_if_obvious, number_if_possible
+from cluster.reading_time import EDGE_TIME
+from cluster.timestamps import unambiguous_seconds_at
+from cluster.uplink.privacy.names import Names, paths_of
+from cluster.uplink.reading import Reading
+from cluster.wire.split import is_reading_payload
+
+TOPIC: Final = "topic"
+MADE_NAMES: Final = frozenset({"lat", "lon", "time", "station"})
+"""The names that formats, envelopes and presets give to a value which has another name in the payload."""
+SMALL: Final = range(-999, 1000)
+"""The numbers that are too often equal by chance to count as copies for that alone."""
+
+_VALUE = re.compile(r"((?:.*?\.)??)(\d+\.)?value(\..*)?", re.DOTALL)
+
+
+def with_copies(is_private: Callable[[str], bool], mappings: Iterable[ValueMapping]) -> Names:
+    """Return the names that payload rules copy from or to a private name, directly or not."""
+    groups = [{name, *sources} for mapping in mappings for name, sources in mapping.sources.items()]
+    found: set[str] = set()
+    while more := [one for one in groups if one & found or any(map(is_private, one))]:
+        groups = [one for one in groups if one not in more]
+        found = found.union(*more) - {TOPIC}  # the topic is masked instead
+    return Names(found)
+
+
+def is_named_by_data(name: str) -> bool:
+    """Return whether only the reading can tell what an attribute stands for, as with `value` and `m.0.value`."""
+    return _VALUE.fullmatch(name) is not None
+
+
+class Account:
+    """What is known about the origin of one reading's attributes.
+
+    Args:
+        knows_rules: Whether `payloads` has the rules by which the reading was decoded.
+
+    Attributes:
+        seen: The attributes, and the names of the reading that are no attributes. A skipped value is null.
+        is_blind: Whether the reading has lost values whose names are unknown.
+    """
+
+    def __init__(self, reading: Reading, payloads: PayloadReader, *, knows_rules: bool) -> None:
+        raw, content, topic = reading.attributes, reading.content, reading.attributes.get(TOPIC)
+        self._raw, self._has_topic = raw, type(topic) is str
+        self.meaning = meaning = payloads.meaning(topic) if type(topic) is str else TopicMeaning({})
+        self._knows_rules = knows_rules and EDGE_TIME not in raw  # a gateway further down has its own rules
+        self._report: Described | None = None
+        # The payload of a split reading is written from its attributes, so it does not show which are copies.
+        may_be_written = meaning.split or not self._knows_rules or CUT in raw
+        self._is_written = content is None or (may_be_written and is_reading_payload(content.payload, raw))
+        is_sparkplug = meaning.format == "sparkplug" or (type(topic) is str and is_sparkplug_topic(topic))
+        # Only the broker has the Sparkplug aliases.
+        if content and type(topic) is str and not (is_sparkplug or (meaning.split and self._is_written)):
+            with suppress(TooManyReadingsError):
+                self._report = payloads.describe(topic, content.payload, content.content_type)[0]
+        report = self._report
+        self.is_blind = CUT in raw if report is None or self._is_written else report.is_blind
+        self.seen: dict[str, Any] = meaning.attributes | raw
+        if report is not None and (report.skipped or CUT in raw):
+            self.seen = dict.fromkeys(name for name, _ in report.skips if name) | report.attributes | self.seen
+        self._aliases = list(_aliases(self.seen))
+        for name, alias in self._aliases:
+            if alias not in self.seen and is_named_by_data(name):
+                self.seen[alias] = number_if_obvious(self.seen[name])
+        if meaning.mapping is not None:  # it has been applied only to the newest reading of a batch
+            for at, element in self._elements().items():
+                for name in meaning.mapping.sources:
+                    for _, value in meaning.mapping.candidates(name, {}, None, element):
+                        self.seen.setdefault(f"{at}.{name}", value)
+
+    def readings(self) -> list[dict[str, Any]]:
+        """Return the whole reading, and each reading of a batch together with what all of them share."""
+        elements = self._elements().values()
+        if not elements:
+            return [self.seen]
+        own = set().union(*elements)
+        shared = {name: value for name, value in self.seen.items() if name not in own}
+        return [self.seen, *(shared | one for one in elements)]
+
+    def _elements(self) -> dict[str, dict[str, Any]]:
+        elements: dict[str, dict[str, Any]] = {}
+        for name in [name for name in self.seen if name[:1].isdecimal()]:
+            at, _, rest = name.partition(".")
+            if rest and at.isdecimal():
+                elements.setdefault(at, {})[rest] = self.seen[name]
+        return elements
+
+    def named(self, is_private: Callable[[str], bool], more: Iterable[str] = ()) -> set[str]:
+        """Return the names, among `seen` and `more`, whose path or alias is private."""
+        paths = paths_of(dict.fromkeys(more) | self.seen)
+        return {name for name, path in (*paths.items(), *self._aliases) if is_private(path)}
+
+    def copies(self, names: set[str]) -> set[str]:
+        """Return the names that have the value of one of these."""
+        report, seen = self._report, self.seen
+        if not (names and self._has_topic):  # the attributes of other readings are the publisher's own
+            return set()
+        found = {one for name in names for one in report.shared.get(name, ()) if one in seen} if report else set()
+        if report and not self._is_written and self._knows_rules and self._raw.keys() <= report.attributes.keys():
+            return found
+        made = set() if report is None else {_last(name) for name in self._raw} - set(map(_last, report.attributes))
+        made |= MADE_NAMES if self._is_written else set()
+        sources = self.meaning.mapping.sources if self.meaning.mapping else {}
+        may_be_any = self._is_written and not self._knows_rules
+
+        def may_be_copy(name: str, of: str) -> bool:
+            return _last(name) in made or of.endswith(f".{name}") or of in sources.get(name, ())
+
+        private: dict[Any, list[str]] = {}
+        for name in names:
+            for spelling in spellings(seen.get(name)):
+                private.setdefault(spelling, []).append(name)
+        for name in seen.keys() - names - {TOPIC}:
+            for spelling in spellings(seen[name]) & private.keys():
+                if (may_be_any and not _is_common(spelling)) or any(
+                    may_be_copy(name, other) or may_be_copy(other, name) for other in private[spelling]
+                ):
+                    found.add(name)
+        return found
+
+
+def _aliases(attributes: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield each attribute that a neighbour names, with that name: `m.0.value` is `m.t` if `m.0.name` is "t"."""
+    device = attributes.get("device")
+    for name in attributes:
+        if "value" in name and (found := _VALUE.fullmatch(name)):
+            prefix, at, rest = found.groups("")
+            for key in (*NAME_KEYS, "measurement"):
+                if type(label := attributes.get(prefix + at + key)) is str:
+                    yield from ((name, prefix + one + label + rest) for one in (at, ""))
+        elif type(device) is str and name.startswith(device) and (short := name.removeprefix(device)) in attributes:
+            yield from ((name, short), (short, name))  # SenML joins the base name and the name
+
+
+def spellings(value: Any) -> set[Any]:
+    """Return a value, and the numbers that a payload rule could convert it to."""
+    if type(value) is bool:
+        return {(value,)}  # which is not 0 or 1
+    found = {value, unambiguous_seconds_at(value)}
+    if type(value) is str:
+        found |= {number_if_possible(value), degrees_of("lat", value), degrees_of("lon", value)}
+    return found - {None, ""}
+
+
+def _is_common(spelling: Any) -> bool:
+    return type(spelling) is tuple or (type(spelling) is not str and spelling % 1 == 0 and int(spelling) in SMALL)
+
+
+def _last(name: str) -> str:
+    return name.rpartition(".")[2]

@@ -1,0 +1,154 @@
+"""A private value leaves under no other name, and a value that is only equal to it by chance still leaves."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from cluster.config import config_from
+from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
+from cluster.uplink.privacy.results import definitions_of
+from cluster.uplink.privacy.rules import Privacy
+from cluster.uplink.reading import Leaves, Reading, Withheld
+from cluster.wire.content import Content
+from cluster.wire.split import reading_payload
+from tests.unit.uplink.test_privacy import PLACE, POWER, TTN, result, settings
+
+LAT, LON = 40.417234, -3.703712
+NO_POWER, NO_NAME, NO_PATIENT = {"without": ["power"]}, {"without": ["name"]}, {"never": "exists patient"}
+POSITION = {"attributes": {"lat": "latitude", "lon": "longitude"}}
+AIRROHR = [{"value_type": "GPS_lat", "value": str(LAT)}, {"value_type": "GPS_lon", "value": str(LON)}]
+
+
+def outcomes(payload, rule, rules, *, topic="t", knows_rules=True, has_payload=True):
+    """Return what leaves of each reading of a message."""
+    payloads = PayloadReader((PayloadRule(**{"topic": "#", **rule}),))
+    payload = payload.encode() if isinstance(payload, str) else json.dumps(payload).encode()
+    privacy = Privacy(settings(**rules), b"salt", payloads if knows_rules else None)
+    found = payloads.readings(topic, payload, 1)
+    contents = [Content(payload=reading_payload(one) if len(found) > 1 else payload) for one in found]
+    return [
+        privacy.apply(Reading(one, (has_payload and own) or None)) for one, own in zip(found, contents, strict=True)
+    ]
+
+
+@pytest.mark.parametrize("way", [{}, {"knows_rules": False}, {"has_payload": False}], ids=str)
+@pytest.mark.parametrize("split", [False, True])
+@pytest.mark.parametrize(
+    ("payload", "rule", "rules"),
+    [
+        ({"sensordatavalues": AIRROHR}, {"preset": "sensor.community"}, {"coarsen": [PLACE]}),
+        ({"m": [{"name": "power", "value": 2349}]}, {}, NO_POWER),
+        ([{"m": [{"key": "power", "value": 1}, {"key": "power", "value": "2349"}]}] * 2, {}, {"coarsen": [POWER]}),
+        ([{"latitude": LAT, "longitude": LON}] * 2, POSITION, {"coarsen": [PLACE]}),
+        (f'power,id=a value=2349,note="{"x" * 256}"', {}, NO_POWER),
+        ("power,id=a value=2349\npower,id=b value=2349", {}, {"coarsen": [POWER]}),
+        ("power|2349|t|1", {}, NO_POWER),
+        ([{"n": "y", "u": "lat", "v": LAT, "t": at} for at in (-1, 0)], {}, {"without": ["lat"]}),
+        ([{"bn": "mains", "n": "power", "v": 2349, "t": at} for at in (-1, 0)], {}, NO_POWER),
+        ([{"w": "2349 W"}] * 2, {"attributes": {"power": "w", "load": "w"}, "numbers": ["power"]}, NO_POWER),
+        ({"d": [{"a": 1}] * 2, "gps": {"latitude": LAT, "longitude": LON}}, {"root": "d"}, {"without": ["lat", "lon"]}),
+        ([{"power": 2349}] * 2, {"attributes": {"watts": "power"}}, {"coarsen": [POWER], "only": ["watts", "topic"]}),
+        ({"a": 1}, {"topic": "people/{name}/#", "attributes": {"path": "topic"}}, NO_NAME),
+        ({"name": "Anabel"}, {"topic": "people/{device...}", "attributes": {"station": "device"}}, NO_NAME),
+        (TTN, {"preset": "the-things-stack", "topic": "people/{device}/#"}, {"without": ["device", "name"]}),
+    ],
+)
+def test_a_copy_does_not_leave(payload, rule, rules, split, way):
+    topic = "people/Anabel/air" if "topic" in rule else "t"
+    for outcome in outcomes(payload, rule | {"split": split}, rules, topic=topic, **way):
+        assert isinstance(outcome, Leaves)
+        for private in ("2349", "Anabel", str(LAT), str(LON)):
+            assert private not in repr(outcome)
+
+
+def test_each_reading_of_a_batch_loses_its_own_copy():
+    batch = [{"latitude": LAT, "longitude": LON, "t": 1}, {"latitude": 41.123456, "longitude": 2.123456, "t": 2}]
+    (left,) = outcomes(batch, POSITION, {"coarsen": [PLACE]})
+    assert left.reading.attributes.keys() == {"lat", "lon", "t", "0.t", "1.t", "topic"}
+
+
+@pytest.mark.parametrize("way", [{}, {"knows_rules": False}, {"has_payload": False}], ids=str)
+@pytest.mark.parametrize("split", [False, True])
+def test_a_value_that_is_equal_by_chance_leaves(split, way):
+    reading = {"age": 21, "is_in": True, "temp": 21, "on": True, "count": 1}
+    for left in outcomes([reading] * 2, {"split": split}, {"without": ["age", "is_in"]}, **way):
+        assert {"temp", "on", "count"} <= left.reading.attributes.keys()
+
+
+@pytest.mark.parametrize(
+    ("payload", "rule", "rules", "labels"),
+    [
+        ([{"kind": "door"}, {"kind": "air"}], {}, {"readings": 'kind == "air"'}, ["batch"]),
+        ([{"open": True}, {"kind": "air"}], {}, {"readings": 'kind == "air"'}, ["batch"]),
+        ([{"kind": "door"}, {"kind": "air"}], {"split": True}, {"readings": 'kind == "air"'}, ["readings", ""]),
+        ([{"k": "air"}] * 2, {"attributes": {"kind": "k"}}, {"readings": 'kind == "air" and topic == "t"'}, [""]),
+        ([{"k": "door"}, {"k": "air"}], {"attributes": {"kind": "k"}}, {"readings": 'kind == "air"'}, ["batch"]),
+        ([{"k": "door"}, {"k": "air"}], {"attributes": {"kind": "k"}}, {"never": 'kind == "door"'}, ["never"]),
+        ({"hr": 180, "patient": "x" * 70_000}, {}, NO_PATIENT, ["never"]),
+        ({"hr": 180, "patient": "x" * 70_000}, {}, {"readings": "missing patient"}, ["readings"]),
+        ([{"hr": 180, "patient": "x" * 70_000}, {"hr": 60}], {"split": True}, NO_PATIENT, ["skipped", ""]),
+        ('{"hr": 180, "patient": nan}', {}, NO_PATIENT, ["never"]),
+        ({"hr": 180, "log": [*range(300), {"patient": 7}]}, {}, NO_PATIENT, ["skipped"]),
+        ("m hr=180\nm,patient=7", {}, NO_PATIENT, ["skipped"]),
+        ({"wave": list(range(300)), "photo": "x" * 70_000}, {}, NO_PATIENT, [""]),
+        ("hr value=180", {}, NO_PATIENT, [""]),
+    ],
+)
+def test_the_filters_see_the_whole_payload(payload, rule, rules, labels):
+    assert [one.rule if isinstance(one, Withheld) else "" for one in outcomes(payload, rule, rules)] == labels
+
+
+def test_raw_does_not_release_a_hidden_value_that_is_no_attribute():
+    (left,) = outcomes({"t": 1, "name": "Anabel" * 12_000}, {}, NO_NAME | {"raw": "all"})
+    assert "Anabel" not in repr(left)
+
+
+def released(condition, rules):
+    rule = {"topic": "people/{name}/#", "attributes": {"station": "name", "watts": "power"}}
+    config = config_from({"conditions": {"out": condition}, "mqtt": {"payloads": [rule]}})
+    return Privacy(settings(results=["out"], **rules), b"salt", payload_reader(config), definitions_of(config)), config
+
+
+@pytest.mark.parametrize(
+    ("condition", "rules", "reason"),
+    [
+        ("exists t then when t > 30 per station", NO_NAME, "uses station"),
+        ("exists t then show max(watts) within 1m", {"coarsen": [POWER]}, "reports watts"),
+        ("exists t then when t > 30 per publisher()", {"only": ["t"]}, "reports the publisher"),
+        ("exists t then show max(t) per publisher() within 1m", NO_NAME, "whole topics or client ids"),
+        ("exists t then show max(t) per topic within 1m", NO_NAME, "whole topics or client ids"),
+        ("exists value then show max(value) within 1m", {"coarsen": [POWER]}, "may stand for a private value"),
+        ('topic == "home/power" then show max(value) within 1m', {"coarsen": [POWER]}, "reports value"),
+        ('topic == "home/power" then show max(value) within 1m', NO_POWER, "uses value"),
+        ('topic in ("a", "b") or missing topic then show max(value) within 1m', NO_POWER, ""),
+        ("exists value then show max(value) as power within 1m", {"coarsen": [POWER]}, ""),
+        ("exists value then show max(value) per topic within 1m", {"coarsen": [POWER]}, ""),
+        ("exists value then show max(value) per topic within 1m", {"set": {"house": 7}}, ""),
+        ("exists value then when value > 30 per topic, publisher()", NO_NAME, ""),
+    ],
+)
+def test_a_condition_that_may_repeat_a_private_value_is_not_released(condition, rules, reason):
+    refusals = released(condition, rules)[0].refusals
+    assert reason in refusals["out"] if reason else not refusals
+
+
+def test_the_key_of_a_result_is_masked():
+    privacy, config = released("exists value then when value > 30 per topic, publisher()", NO_NAME)
+    topic, client = "people/Al/temp", "al"
+    keys = {"key": f"{topic}, {client}", "key_1": topic, "key_2": client}
+    left = privacy.apply(result("out", config, topic=topic, name="Al", value=31, **keys)).reading.attributes
+    assert [left[name] for name in keys] == ["people/_/temp, _", "people/_/temp", "_"]
+
+
+@pytest.mark.parametrize(
+    ("rule", "rules"),
+    [("when value > 30 per topic", NO_POWER), ("show max(value) per topic within 1m", {"coarsen": [POWER]})],
+)
+def test_a_result_stays_if_its_topic_names_a_private_value(rule, rules):
+    privacy, config = released(f"exists value then {rule}", rules)
+    assert privacy.apply(result("out", config, topic="home/power")) == Withheld("derived")
+    assert isinstance(privacy.apply(result("out", config, topic="home/temp")), Leaves)
