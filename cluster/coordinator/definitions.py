@@ -117,10 +117,9 @@ class DefinitionList:
 
     def follow_users(self) -> None:
         """Restart, pause or remove each condition whose owner's permissions have changed."""
-        users, definers = self._document(), self._stored.definers
-        self._stored.definers = {}
+        definers, self._stored.definers = self._stored.definers, {}
         for one in [one for one in self.by_name.values() if one.user and one.kind == "defined"]:
-            permission, identity = self._permission(one), definers.get(one.user, "")
+            permission, users, identity = self._permission(one), self._document(), definers.get(one.user, "")
             is_unknown = permission is None and users is not None and one.user not in users.users
             if is_unknown or (users is not None and users.has_removed(one.user, identity)):
                 self.discard(one.name)

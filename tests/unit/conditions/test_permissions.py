@@ -129,7 +129,7 @@ async def test_what_waits_on_disk_is_withheld_when_the_permission_is_gone():
 @conversation
 async def test_a_restricted_publisher_cannot_address_another_permission():
     async with LocalCluster(users=users()) as cluster, as_user(cluster, "ana") as ana:
-        with pytest.raises(RejectedError, match="written by conditions alone"):
+        with pytest.raises(RejectedError, match="only the cluster publishes condition_scope"):
             await ana.publish({"district": 3, "condition": "c", "condition_scope": "all"})
 
 
