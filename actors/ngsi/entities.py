@@ -16,6 +16,8 @@ from msgspec.structs import replace
 
 from actors.ngsi.storage import Storage
 from actors.ngsi.subscriptions import Subscriptions
+from cluster.client.turns import Turn, in_turns
+from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.ngsi.changes import Change, Update
 from cluster.ngsi.entity import DEFAULT_TYPE, EXPIRES, Entity
 from cluster.ngsi.errors import NgsiError
@@ -34,8 +36,6 @@ from cluster.users.permission import Permission
 
 TRANSIENT_S: Final = 60.0
 """How long a deletion or a placeholder stays retained, if a crash prevents its withdrawal or replacement."""
-SCAN_S: Final = 0.005
-"""How long a query may run before it lets other requests proceed."""
 
 
 class Target(NamedTuple):
@@ -54,6 +54,7 @@ class Entities:
     def __init__(self, storage: Storage, subscriptions: Subscriptions) -> None:
         self._storage = storage
         self._subscriptions = subscriptions
+        self._payloads = payload_reader(subscriptions.config)
         self._services: dict[str, dict[str, Entity]] = {}
         """The entities of each service by key, oldest first."""
         self._by_id: dict[tuple[str, str], dict[str, Entity]] = {}
@@ -81,16 +82,11 @@ class Entities:
             named = (one for id in query.ids for one in self._by_id.get((service, id), {}).values())
             candidates = sorted(named, key=lambda one: one.created_us)
         found: list[Entity] = []
-        clock = asyncio.get_running_loop().time
-        pause_s = clock() + SCAN_S
-        for entity in candidates:
+        async for entity in in_turns(candidates):
             if len(found) == most:
                 break
             if may_read(permission, entity) and query.matches(entity):
                 found.append(entity)
-            if clock() > pause_s:
-                await asyncio.sleep(0)
-                pause_s = clock() + SCAN_S
         return found
 
     async def change(
@@ -101,6 +97,7 @@ class Entities:
         correlator: str,
         *,
         creates: bool = False,
+        turn: Turn | None = None,
     ) -> tuple[Change | None, list[str]]:
         """Change an entity, and return the result of `apply`. Calls for one entity take effect in their order.
 
@@ -108,14 +105,17 @@ class Entities:
             target: Has exactly one service path.
             update_for: Returns the update, given the current entity. A new entity has a `created_us` of 0.
             creates: Whether to create the entity if it does not exist.
+            turn: The turn that the changes of one request share.
         """
+        turn = turn or Turn()
         async with self._locks.setdefault((target.service, target.id), asyncio.Lock()):
+            await turn.wait()
             await self._storage.verify()
             entity = self._to_change(permission, target, creates)
             update, now_us = update_for(entity), self._storage.now_us()
-            change, skipped = apply_as(permission, entity, update, now_us)
+            change, skipped = apply_as(permission, self._payloads, entity, update, now_us)
             if change is not None:
-                await self._publish(replace(change, correlator=correlator), entity, now_us)
+                await self._publish(replace(change, correlator=correlator), entity, now_us, turn)
             return change, skipped
 
     def _to_change(self, permission: Permission, target: Target, creates: bool) -> Entity:
@@ -131,9 +131,10 @@ class Entities:
             raise NgsiError(f"permission: this user may not change the entity {target}", "Forbidden")
         return entity
 
-    async def _publish(self, change: Change, before: Entity, now_us: int) -> None:
+    async def _publish(self, change: Change, before: Entity, now_us: int, turn: Turn) -> None:
         entity, key = change.entity, replacing_key(change.entity)
-        with self._subscriptions.triggered(change, before, now_us) as (change, notified):
+        matching = await self._subscriptions.matching(change, now_us, turn)
+        with self._subscriptions.triggered(matching, change, before, now_us) as (change, notified):
             if change.alteration == "entityDelete":
                 await self._storage.put(key, publication(change, notified), TRANSIENT_S)
                 self._discard(entity)

@@ -12,6 +12,7 @@ from aiohttp import web
 
 from actors.ngsi.entities import Target
 from actors.ngsi.request import JSON, TEXT, Call, Route, decode_json
+from cluster.client.turns import Turn, in_turns
 from cluster.ngsi.changes import Action, Update
 from cluster.ngsi.entity import (
     DEFAULT_TYPE,
@@ -29,6 +30,7 @@ from cluster.ngsi.syntax import converted, identifier
 
 BATCH_MAX: Final = 5000
 """Maximum entities in a batch update, and maximum combinations of id and type in a query."""
+_STARTED_AT_ONCE: Final = 64
 _ACTIONS: Final[dict[str, Action]] = {
     **{name: name for name in ("append", "appendStrict", "update", "replace", "delete")},
     "APPEND": "append",
@@ -91,9 +93,10 @@ async def _query(call: Call, query: Query, attrs: Sequence[str], metadata: Seque
     most = None if order or "count" in call.options else end
     found = await call.entities.search(call.permission, call.service, query, most)
     for key, reverse in order:
-        found.sort(key=key, reverse=reverse)
+        keys = [key(one) async for one in in_turns(found)]
+        found = [found[at] for at in sorted(range(len(found)), key=keys.__getitem__, reverse=reverse)]
         await asyncio.sleep(0)
-    return call.page(found, lambda one: rendered(one, selected(one, attrs), call.form, metadata))
+    return await call.page(found, lambda one: rendered(one, selected(one, attrs), call.form, metadata))
 
 
 async def get_entity(call: Call) -> web.Response:
@@ -120,8 +123,8 @@ async def get_value(call: Call) -> web.Response:
 async def list_types(call: Call) -> web.Response:
     summaries = await _types(call, None)
     if call.form == "values":
-        return call.page(list(summaries), str)
-    return call.page(list(summaries), lambda type: {"type": type, **summaries[type]})
+        return await call.page(list(summaries), str)
+    return await call.page(list(summaries), lambda type: {"type": type, **summaries[type]})
 
 
 async def get_type(call: Call) -> web.Response:
@@ -142,7 +145,7 @@ async def _types(call: Call, type: str | None) -> dict[str, dict[str, Any]]:
 
 
 async def create_entity(call: Call) -> web.Response:
-    id, type, attributes = parse_entity(call.json(), key_values=call.form == "keyValues")
+    id, type, attributes = parse_entity(call.record(), key_values=call.form == "keyValues")
     target, upserts = Target(call.service, call.write_paths, id, type or DEFAULT_TYPE), "upsert" in call.options
 
     def update_for(entity: Entity) -> Update:
@@ -159,7 +162,7 @@ async def update_attributes(call: Call) -> web.Response:
     appending: Action = "appendStrict" if "append" in call.options else "append"
     actions: dict[str, Action] = {"POST": appending, "PATCH": "update", "PUT": "replace"}
     action = actions[call.request.method]
-    attributes = parse_attributes(call.json(), key_values=call.form == "keyValues")
+    attributes = parse_attributes(call.record(), key_values=call.form == "keyValues")
     if not attributes and action != "replace":
         raise NgsiError("the body has no attributes")
     return await _change_all(call, [(_target(call, call.write_paths), _update(call, action, attributes))])
@@ -170,7 +173,7 @@ async def delete_entity(call: Call) -> web.Response:
 
 
 async def put_attribute(call: Call) -> web.Response:
-    attribute = parse_attribute(call.request.match_info["name"], call.json())
+    attribute = parse_attribute(call.request.match_info["name"], call.record())
     return await _change_one(call, lambda entity: _update(call, "update", {_attribute(call, entity)[0]: attribute}))
 
 
@@ -186,6 +189,7 @@ async def put_value(call: Call) -> web.Response:
         if is_text:
             raise NgsiError("the body must be a number, true, false, null, or a string in double quotes") from None
         raise
+    call.storable(value)
 
     def update_for(entity: Entity) -> Update:
         name, old = _attribute(call, entity)
@@ -210,12 +214,17 @@ async def batch_notify(call: Call) -> web.Response:
 
 
 async def _batch(call: Call, action: Action, bodies: list[Any]) -> web.Response:
-    updates, paths = [], call.write_paths
-    for body in bodies:
+    updates, paths, refused = [], call.write_paths, []
+    async for number, body in in_turns(enumerate(bodies, 1)):
+        try:
+            call.storable(body)
+        except NgsiError as error:
+            refused.append(NgsiError(f"entity number {number}: {error}", error.code))
+            continue
         id, type, attributes = parse_entity(body, key_values=call.form == "keyValues")
         updates.append((Target(call.service, paths, id, type), _update(call, action, attributes)))
     call.weight = len(updates)
-    return await _change_all(call, updates, creates=action in ("append", "appendStrict"))
+    return await _change_all(call, updates, refused, creates=action in ("append", "appendStrict"))
 
 
 async def _change_one(call: Call, update_for: Callable[[Entity], Update]) -> web.Response:
@@ -223,14 +232,16 @@ async def _change_one(call: Call, update_for: Callable[[Entity], Update]) -> web
     return web.Response(status=204)
 
 
-async def _change_all(call: Call, updates: list[tuple[Target, Update]], *, creates: bool = False) -> web.Response:
-    """Apply every update that can be applied, and report the others in one error."""
-    errors: list[NgsiError] = []
+async def _change_all(
+    call: Call, updates: list[tuple[Target, Update]], refused: Sequence[NgsiError] = (), *, creates: bool = False
+) -> web.Response:
+    """Apply every update that can be applied, and report the others in one error, with those `refused` already."""
+    errors, total, turn = list(refused), len(refused) + len(updates), Turn()
 
     async def change(target: Target, update: Update) -> bool:
         try:
             done, skipped = await call.entities.change(
-                call.permission, target, lambda _: update, call.correlator, creates=creates
+                call.permission, target, lambda _: update, call.correlator, creates=creates, turn=turn
             )
         except NgsiError as error:
             errors.append(error)
@@ -240,12 +251,23 @@ async def _change_all(call: Call, updates: list[tuple[Target, Update]], *, creat
             errors.append(NgsiError(f"the entity {target} {state} {', '.join(skipped)}", "Unprocessable"))
         return done is not None
 
-    applied = await asyncio.gather(*(change(*one) for one in updates))
+    tasks: list[asyncio.Task[bool]] = []
+    try:
+        for one in updates:
+            tasks.append(asyncio.create_task(change(*one)))
+            if not len(tasks) % _STARTED_AT_ONCE:  # every task that waits for the turn polls it
+                await asyncio.sleep(0)
+                await turn.wait()
+    except asyncio.CancelledError:
+        for task in tasks:
+            task.cancel()
+        raise
+    applied = await asyncio.gather(*tasks)
     if not errors:
         return web.Response(status=204)
     codes = {error.code for error in errors}
     code = "PartialUpdate" if any(applied) else codes.pop() if len(codes) == 1 else "Unprocessable"
-    count = f"{len(errors)} of {len(updates)} updates failed: " if len(updates) > 1 else ""
+    count = f"{len(errors)} of {total} updates failed: " if total > 1 else ""
     raise NgsiError(count + "; ".join(map(str, errors)), code)
 
 

@@ -27,6 +27,7 @@ from cluster.config import Config
 from cluster.errors import ConfigError
 from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import Entity
+from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.notification import notification_request
 from cluster.ngsi.publication import CHANGE, NOTIFY, decode_change, notified_ids, queue_filter
 from cluster.ngsi.triggers import Trigger, Triggers
@@ -170,13 +171,13 @@ class Queue(Destination):
         trigger.statistics.record_success(status, subscriptions.storage.now_us())
 
     async def _post(self, trigger: Trigger, change: Change) -> int:
-        request = notification_request(trigger.subscription, change)
         timeout_s = (trigger.subscription.definition.notification.endpoint.timeout or 0) / 1000 or TIMEOUT_S
         try:
+            request = notification_request(trigger.subscription, change)
             url = self._subscriptions.allowed.check(request.url)
             async with asyncio.timeout(timeout_s):
                 return await self._sender.post(url, request.body, request.headers, request.method)
         except TimeoutError:
             raise DeliveryError(f"{url.host}:{url.port}: no response within {timeout_s:g} s") from None
-        except (ConfigError, ValueError) as error:  # ValueError: a header is invalid
+        except (ConfigError, NgsiError, ValueError) as error:  # ValueError: a header is invalid
             raise UndeliverableError(str(error)) from error

@@ -11,6 +11,7 @@ from aiohttp import web
 from actors.ngsi.entities import Entities
 from actors.ngsi.subscriptions import Subscriptions
 from actors.web.api.logins import Caller
+from actors.web.bodies import list_response
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.rendering import Form
 from cluster.ngsi.syntax import service_name, service_paths
@@ -74,6 +75,18 @@ class Call:
         text = self.request.query.get(parameter)
         return [] if text is None else text.split(",")
 
+    def record(self) -> Any:
+        """Return the body, which describes one entity or subscription, or a part of one."""
+        return self.storable(self.json())
+
+    def storable(self, value: T) -> T:
+        """Return a part of the body, unless it is too large to be stored. Validating it would take much longer."""
+        most = self.subscriptions.config.client_limits.string_bytes
+        if len(self.body) > most and (size := len(msgspec.json.encode(value))) > most:
+            reason = f"an entity or subscription takes {size} bytes as JSON, the limit is {most}"
+            raise NgsiError(reason, "RequestEntityTooLarge")
+        return value
+
     def json(self) -> Any:
         if self.content_type() != JSON:
             raise NgsiError(f"the Content-Type must be {JSON}", "UnsupportedMediaType")
@@ -103,9 +116,11 @@ class Call:
         offset, limit = self._number("offset", 0, 2**31), self._number("limit", 20, LIMIT_MAX)
         return slice(offset, offset + limit)
 
-    def page(self, items: Sequence[T], render: Callable[[T], Any]) -> web.Response:
+    async def page(self, items: Sequence[T], render: Callable[[T], Any]) -> web.Response:
         """Return the requested page of a list, and with `options=count` the length of the list."""
-        response = self.reply([render(one) for one in items[self.window()]])
+        window = self.window()
+        self.accepted(JSON)
+        response = await list_response(items[window], render)
         if "count" in self.options:
             response.headers["Fiware-Total-Count"] = str(len(items))
         return response

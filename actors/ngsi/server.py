@@ -21,7 +21,9 @@ from actors.ngsi.storage import Storage, SupersededError, open_storage
 from actors.ngsi.subscriptions import Subscriptions
 from actors.storage.ngsi_key import ngsi_key
 from actors.web import guard
+from actors.web.api.forms import HttpError
 from actors.web.api.logins import CHALLENGE, USERS_AGE_S, Logins
+from actors.web.bodies import Bodies
 from actors.web.listening import listen
 from actors.web.runner import serve_app, tls_context
 from actors.web.users import KnownUsers
@@ -30,11 +32,10 @@ from cluster.client.address import join_address
 from cluster.config import Config
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
 from cluster.ngsi.errors import NgsiError
+from cluster.quota import Quota
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import Gate
 
-BODY_BYTES: Final = 1 << 20
-BODY_S: Final = 30.0
 PENDING_BYTES: Final = 32 << 20
 """Maximum total size of the updates in progress. Each counts as its body plus REQUEST_BYTES."""
 REQUEST_BYTES: Final = 8 << 10
@@ -43,7 +44,13 @@ UPDATE_S = 30.0
 
 _CORRELATOR: Final = re.compile(r"[\w.:-]{1,128}", re.ASCII)
 _LOGIN_ERRORS: Final = {"too_many": "TooManyRequests", "unavailable": "ServiceUnavailable"}
-_HTTP_ERRORS: Final = {403: "Forbidden", 404: "NotFound", 405: "MethodNotAllowed", 413: "RequestEntityTooLarge"}
+_HTTP_ERRORS: Final = {
+    403: "Forbidden",
+    404: "NotFound",
+    405: "MethodNotAllowed",
+    413: "RequestEntityTooLarge",
+    429: "TooManyRequests",
+}
 _HEADERS: Final = {401: CHALLENGE, 429: {"Retry-After": "1"}, 503: {"Retry-After": "1"}}
 
 
@@ -59,11 +66,12 @@ class Server:
         self._logins = Logins(config, users)
         self._budgets: dict[str, PublishingBudget] = {}
         self._updates: set[asyncio.Task[web.Response]] = set()
-        self._pending_bytes = 0
+        self._bodies = Bodies()
+        self._pending = Quota(PENDING_BYTES)
         self._settings = config.ngsi
 
     def make_app(self) -> web.Application:
-        app = web.Application(client_max_size=BODY_BYTES, middlewares=[_as_ngsi_response])
+        app = web.Application(middlewares=[_as_ngsi_response])
         guard.install(app, self._settings, "ngsi")
         for route in (*entity_routes.ROUTES, *subscription_routes.ROUTES):
             for path in (route.path, f"{route.path}/"):
@@ -100,30 +108,29 @@ class Server:
             if (name != "options" and name not in route.parameters) or len(request.query.getall(name)) > 1:
                 known = ", ".join(("options", *route.parameters))
                 raise NgsiError(f"the parameter {name[:64]!r} is unknown or repeated; this route takes {known}")
-        body = await _body(request)
-        call = Call(request, body, caller, request[_CORRELATOR_KEY], self.entities, self.subscriptions)
-        return await (self._update(route, call) if route.writes else route.handler(call))
+        async with self._bodies.read(request, caller.permission.user) as body:
+            call = Call(request, body, caller, request[_CORRELATOR_KEY], self.entities, self.subscriptions)
+            return await (self._update(route, call) if route.writes else route.handler(call))
 
     async def _update(self, route: Route, call: Call) -> web.Response:
         """Run an update in a task that outlives the request, so that memory and the cluster stay consistent."""
-        size = len(call.body) + REQUEST_BYTES
-        if self._pending_bytes + size > PENDING_BYTES:
-            raise NgsiError("too many updates are waiting for the cluster; nothing was changed", "TooManyRequests")
+        user, size = call.permission.user, len(call.body) + REQUEST_BYTES
         budget, now_ms = self._budget(call), self._storage.now_us() // 1000
+        if budget is not None and budget.available(now_ms)[0] == 0:
+            raise NgsiError("this user exceeds the rate limit of the role; nothing was changed", "TooManyRequests")
+        if not self._pending.take(user, size):
+            raise NgsiError("too many updates are waiting for the cluster; nothing was changed", "TooManyRequests")
         if budget is not None:
-            if budget.available(now_ms)[0] == 0:
-                raise NgsiError("this user exceeds the rate limit of the role; nothing was changed", "TooManyRequests")
             budget.publish(1, len(call.body), now_ms)
 
         def finished(task: asyncio.Task[web.Response]) -> None:
-            self._pending_bytes -= size
+            self._pending.release(user, size)
             self._updates.remove(task)
             if budget is not None:
                 budget.publish(call.weight - 1, 0, self._storage.now_us() // 1000)
             if not task.cancelled():
                 task.exception()  # after a timeout, nothing else retrieves it
 
-        self._pending_bytes += size
         task = asyncio.create_task(route.handler(call))
         self._updates.add(task)
         task.add_done_callback(finished)
@@ -187,6 +194,8 @@ async def _as_ngsi_response(request: web.Request, handler: Handler) -> web.Strea
         response = _error_response(NgsiError(reason or "", _HTTP_ERRORS.get(error.status, "BadRequest")))
         if allowed := error.headers.get("Allow"):
             response.headers["Allow"] = allowed
+    except HttpError as error:
+        response = _error_response(NgsiError(str(error), _HTTP_ERRORS.get(error.status, "BadRequest")))
     except KittiwakeError as error:
         response = _error_response(
             error if isinstance(error, NgsiError) else NgsiError(str(error), "ServiceUnavailable")
@@ -197,17 +206,3 @@ async def _as_ngsi_response(request: web.Request, handler: Handler) -> web.Strea
 
 def _error_response(error: NgsiError) -> web.Response:
     return json_response({"error": error.code, "description": str(error)}, error.status, _HEADERS.get(error.status))
-
-
-async def _body(request: web.Request) -> bytes:
-    if not request.can_read_body:
-        return b""
-    if (request.content_length or 0) > BODY_BYTES:
-        raise NgsiError(f"the size of the body exceeds {BODY_BYTES:,} bytes", "RequestEntityTooLarge")
-    try:
-        async with asyncio.timeout(BODY_S):
-            return await request.read()
-    except TimeoutError:
-        raise NgsiError(f"the body did not arrive within {BODY_S:g} s") from None
-    except web.RequestPayloadError:
-        raise NgsiError("the body does not match its Content-Encoding or length") from None

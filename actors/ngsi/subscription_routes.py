@@ -16,7 +16,7 @@ ORION_VERSION: Final = "4.0.0"
 
 
 async def create_subscription(call: Call) -> web.Response:
-    id = await call.subscriptions.create(call.caller, call.service, call.paths or (ALL_PATHS,), call.json())
+    id = await call.subscriptions.create(call.caller, call.service, call.paths or (ALL_PATHS,), call.record())
     return web.Response(status=201, headers={"Location": f"/v2/subscriptions/{id}"})
 
 
@@ -24,7 +24,7 @@ async def list_subscriptions(call: Call) -> web.Response:
     found = call.subscriptions.visible(call.permission, call.service)
     if call.paths not in ((), (ALL_PATHS,)):
         found = [one for one in found if one.subscription.paths == call.paths]
-    return call.page(found, call.subscriptions.shown)
+    return await call.page(found, call.subscriptions.shown)
 
 
 async def get_subscription(call: Call) -> web.Response:
@@ -33,7 +33,7 @@ async def get_subscription(call: Call) -> web.Response:
 
 
 async def update_subscription(call: Call) -> web.Response:
-    await call.subscriptions.update(call.permission, call.service, call.request.match_info["id"], call.json())
+    await call.subscriptions.update(call.permission, call.service, call.request.match_info["id"], call.record())
     return web.Response(status=204)
 
 
@@ -44,7 +44,7 @@ async def delete_subscription(call: Call) -> web.Response:
 
 async def list_registrations(call: Call) -> web.Response:
     """Return an empty list. Clients look for registrations before they delete an entity."""
-    return call.page([], str)
+    return await call.page([], str)
 
 
 async def create_registration(_: Call) -> web.Response:

@@ -22,6 +22,7 @@ from actors.ngsi.storage import Storage
 from actors.sinks.urls import AllowedUrls
 from actors.storage.ngsi_key import NGSI_KEY
 from actors.web.api.logins import Caller
+from cluster.client.turns import Turn
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.ngsi.changes import Change
@@ -32,6 +33,7 @@ from cluster.ngsi.publication import SUBSCRIPTION, may_read
 from cluster.ngsi.subscription import Subscription, parse_definition
 from cluster.ngsi.syntax import date_at
 from cluster.ngsi.triggers import Trigger, Triggers
+from cluster.quota import share_of
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
 
@@ -69,7 +71,7 @@ class Subscriptions:
         await asyncio.gather(*(self.storage.delete(_key(id)) for id in unreadable))
         stored = [one for one in records.values() if one is not None]
         for subscription in sorted(stored, key=lambda one: one.created_us):
-            self.triggers.put(Trigger(subscription))
+            self.triggers.put(Trigger(subscription, is_stored=True))
         self._queues = {name: Queue(name, self) for name in {name for one in stored for name in one.queues}}
         await asyncio.gather(*(queue.open() for queue in self._queues.values()))
 
@@ -132,7 +134,7 @@ class Subscriptions:
         except ConfigError as error:
             raise NgsiError(f"notification URL: {error}; see the setting ngsi.endpoints") from None
         trigger = Trigger(subscription, former)
-        self.triggers.check_capacity(trigger)
+        self.triggers.check_capacity(trigger, self._sharer(subscription))
         await self.storage.verify()
         name = self._queue_for(subscription)
         trigger.subscription = replace(subscription, queues=tuple(dict.fromkeys((name, *subscription.queues))))
@@ -144,6 +146,11 @@ class Subscriptions:
         except NgsiError:
             await self._delete_unused(trigger.subscription)
             raise
+
+    def _sharer(self, subscription: Subscription) -> str:
+        """Return the user whose share a subscription takes. An operator, who can delete any, is not limited to one."""
+        permission = self._gate.permission(subscription.owner, subscription.guest)
+        return "" if permission is not None and _is_operator(permission) else subscription.owner
 
     def _queue_for(self, subscription: Subscription) -> str:
         """Return the queue for new notifications. A subscription that has a queue to itself keeps it, and its order."""
@@ -161,8 +168,12 @@ class Subscriptions:
     async def _open_queue(self, name: str, subscription: Subscription) -> None:
         permission = self._gate.permission(subscription.owner, subscription.guest)
         most = None if permission is None else permission.limits.durable_sessions
-        if most is not None and len({queue for one in self._owned(subscription.owner) for queue in one.queues}) >= most:
+        held = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
+        if most is not None and held >= most:
             raise NgsiError(f"this user has {most} endpoints, the role's durable_sessions", "NoResourcesAvailable")
+        user = self._sharer(subscription)
+        if user and held >= share_of(user, self.config.durable.sessions, len(self._queues) - held):
+            raise NgsiError(f"this user has {held} endpoints, its share of durable.sessions", "NoResourcesAvailable")
         self._queues[name] = Queue(name, self)
         try:
             await self._queues[name].open()
@@ -180,21 +191,38 @@ class Subscriptions:
     def _owned(self, user: str) -> list[Subscription]:
         return [one.subscription for one in self.triggers.by_id.values() if one.subscription.owner == user]
 
-    def may_receive(self, trigger: Trigger, entity: Entity) -> bool:
-        """Return whether the subscription's owner may read the entity now."""
+    def may_receive(self, trigger: Trigger, entity: Entity, known: dict[str, bool] | None = None) -> bool:
+        """Return whether the subscription's owner may read the entity now. `known` keeps the answers by filter."""
         subscription = trigger.subscription
         permission = self._gate.permission(subscription.owner, subscription.guest)
         if permission is None:
             trigger.statistics.record_failure("the subscription's owner can no longer log in", self.storage.now_us())
-        return permission is not None and may_read(permission, entity)
+            return False
+        known = {} if known is None else known
+        if permission.receives not in known:
+            known[permission.receives] = may_read(permission, entity)
+        return known[permission.receives]
+
+    async def matching(self, change: Change, now_us: int, turn: Turn) -> list[Trigger]:
+        """Return the subscriptions that want the change, and whose owners may read the entity."""
+        found, entity = [], change.entity
+        known: dict[str, bool] = {}
+        for one in self.triggers.candidates(entity):
+            await turn.wait()
+            is_wanted = one.is_armed(now_us) and one.wants(change)
+            if is_wanted and self.may_receive(one, entity, known) and one.matches(entity, now_us):
+                found.append(one)
+        return found
 
     @contextlib.contextmanager
-    def triggered(self, change: Change, before: Entity, now_us: int) -> Iterator[tuple[Change, list[Subscription]]]:
+    def triggered(
+        self, matching: list[Trigger], change: Change, before: Entity, now_us: int
+    ) -> Iterator[tuple[Change, list[Subscription]]]:
         """Provide the change to publish, and the subscriptions that it triggers. They are rearmed if the block fails.
 
         The previous values stay in the change only if a subscription asks for them, and may read the former entity.
         """
-        due = [one for one in self.triggers.due(change, now_us) if self.may_receive(one, change.entity)]
+        due = [one for one in matching if one.is_armed(now_us)]  # another change may have fired them meanwhile
         asking = [one for one in due if "previousValue" in one.subscription.definition.notification.metadata]
         if not asking or not all(self.may_receive(one, before) for one in asking):
             change = replace(change, previous={})
@@ -233,5 +261,8 @@ def _key(id: str) -> str:
 
 def _is_visible(subscription: Subscription, permission: Permission, service: str) -> bool:
     """Users see their own subscriptions. A user who may publish and receive everything sees all."""
-    is_operator = permission.unrestricted_publish and permission.unrestricted_receive
-    return subscription.service == service and (is_operator or subscription.owner == permission.user)
+    return subscription.service == service and (_is_operator(permission) or subscription.owner == permission.user)
+
+
+def _is_operator(permission: Permission) -> bool:
+    return permission.unrestricted_publish and permission.unrestricted_receive

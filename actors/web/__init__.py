@@ -16,6 +16,7 @@
     api/             the HTTP API
     output, users    read the cluster's matched output and its users file
     listening        the server's listening socket
+    bodies           reads request bodies and writes long lists, also for NGSI-v2
     runner           serves an application on a socket, also for NGSI-v2
     child, __main__  run the server as a child process of `kittiwake up` or `demo`
     addresses        the URLs that those commands print

@@ -19,11 +19,11 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from actors.web.output import in_turns
 from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, ActiveAlarms, AlarmLog, Result, alarms_of
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
+from cluster.client.turns import in_turns
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name

@@ -7,10 +7,9 @@ slices, because a thread holding the GIL would delay every socket write by the i
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Iterable
 from itertools import pairwise
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from cluster.config import Config
 from cluster.language.normal import Value
@@ -22,14 +21,11 @@ if TYPE_CHECKING:
     from cluster.output.listing import SharedListing
     from cluster.output.reader import Log
 
-T = TypeVar("T")
-
 ATTRIBUTE_COLUMNS = ["numbers", "integers", "strings", "flags", "nulls"]
-TURN_S = 0.003
 ROWS_AT_ONCE = 256
 """Number of rows converted to Python objects in one step, small enough not to stall the event loop.
 
-A step takes about TURN_S.
+A step takes about 3 ms.
 """
 
 _listings: dict[str, SharedListing] = {}
@@ -100,13 +96,3 @@ def _entries(kind: str, entries: pa.Array) -> list[tuple[str, Value]]:
 def microseconds_in(table: pa.Table, column: str) -> list[int]:
     """Return a timestamp column as Unix microseconds, with 0 for null."""
     return [time_us or 0 for time_us in table[column].cast("int64").to_pylist()]
-
-
-async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
-    """Iterate over the items, letting other tasks run every TURN_S seconds."""
-    until_s = time.monotonic() + TURN_S
-    for item in items:
-        yield item
-        if time.monotonic() > until_s:
-            await asyncio.sleep(0)
-            until_s = time.monotonic() + TURN_S

@@ -22,6 +22,7 @@ IDLE_S = 30.0
 async def serve_app(app: web.Application, listener: socket.socket, tls: ssl.SSLContext | None) -> AsyncIterator[None]:
     """Serve the application within the block."""
     logging.getLogger("aiohttp.server").addFilter(_is_own_fault)
+    app.on_response_prepare.append(_stop_inflating)
     runner = web.AppRunner(app, access_log=None, keepalive_timeout=IDLE_S, shutdown_timeout=0.25)
     await runner.setup()
     try:
@@ -29,6 +30,14 @@ async def serve_app(app: web.Application, listener: socket.socket, tls: ssl.SSLC
         yield
     finally:
         await runner.cleanup()
+
+
+async def _stop_inflating(request: web.Request, response: web.StreamResponse) -> None:
+    """End a connection whose compressed body is unread. aiohttp would inflate all of it, to find the next request."""
+    if "Content-Encoding" in request.headers and not request.content.is_eof():
+        response.force_close()
+        response.headers["Connection"] = "close"
+        request.protocol.close()  # it goes on discarding the bytes, so that the client can read the response
 
 
 def _is_own_fault(record: logging.LogRecord) -> bool:

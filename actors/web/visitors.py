@@ -33,12 +33,12 @@ from actors.web.api.logins import USERS_AGE_S
 from actors.web.city import MapView, about_response
 from actors.web.guard import visitor_address
 from actors.web.history import history_of
-from actors.web.output import in_turns
 from actors.web.sessions import AccessDenied, Session, Sessions
 from actors.web.site import Site
 from actors.web.users import MAP_CLIENT, KnownUsers, Visitor
 from cluster.client import Client
 from cluster.client.credentials import PASSWORD_BYTES_MAX
+from cluster.client.turns import in_turns
 from cluster.errors import RefusedError
 from cluster.messages import HTTP_LISTENER
 from cluster.users.gate import WRONG, LoggedIn, LoginRequest

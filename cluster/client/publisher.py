@@ -16,6 +16,7 @@ from cluster.client.channel import Channel
 from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
 from cluster.client.progress import Progress, rejected
+from cluster.client.turns import in_turns
 from cluster.duration import Duration, seconds_of
 from cluster.errors import RefusedError, RejectedError
 from cluster.wire.frames import (
@@ -240,7 +241,7 @@ class PublishingClient:
         progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
         reasons: dict[int, str] = {}
         packed: dict[int, bytes] = {}
-        for index, attributes in enumerate(publications):
+        async for index, attributes in in_turns(enumerate(publications)):
             try:
                 if keys and isinstance(error := keys[index], RejectedError):
                     raise error

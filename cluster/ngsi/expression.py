@@ -7,6 +7,7 @@ compared as times.
 
 from __future__ import annotations
 
+import math
 import operator
 import re
 from collections.abc import Callable
@@ -23,6 +24,12 @@ TEXT_CHARACTERS: Final = 8192
 STATEMENTS_MAX: Final = 64
 PATTERN_BYTES: Final = 256 << 10
 """The memory that one compiled regular expression may use."""
+INSTRUCTIONS_MAX: Final = 20_000
+"""Maximum total size of a query's compiled regular expressions. A literal character takes one instruction."""
+STEPS_MAX: Final = 4_000_000
+"""Maximum work of testing one entity. A search takes at most one step for each character and instruction."""
+_ITEM_STEPS: Final = 50
+_SEARCH_STEPS: Final = 300
 
 _STATEMENT: Final = re.compile(r"((?:'[^']*'|[^'=!<>~])*)(==|!=|>=|<=|~=|>|<)(.*)", re.DOTALL)
 _COLON_STATEMENT: Final = re.compile(r"((?:'[^']*'|[^':])*)(:)(.*)", re.DOTALL)
@@ -35,6 +42,42 @@ Test = Callable[[str, Any], bool]
 """Tests a value, given its kind: one of `_KINDS`, or "date"."""
 
 
+class Work:
+    """Bounds the work of compiling one query, and of testing one entity with it. Methods raise NgsiError.
+
+    Args:
+        is_stored: Whether the query belongs to a stored subscription, which must load whatever its size.
+
+    Attributes:
+        steps: The steps spent on the current entity.
+    """
+
+    def __init__(self, *, is_stored: bool = False) -> None:
+        self.steps = 0
+        self._instructions_left = math.inf if is_stored else INSTRUCTIONS_MAX
+
+    def spend(self, steps: int) -> None:
+        self.steps += steps
+        if self.steps > STEPS_MAX:
+            reason = "the patterns and statements are too costly for an entity with such long values; simplify them"
+            raise NgsiError(reason, "NotSupportedQuery")
+
+    def pattern(self, text: str) -> Callable[[str], object]:
+        """Compile a regular expression, and return a function that searches a string for it in linear time."""
+        if text == ".*":
+            return lambda _: True
+        find, instructions = _compiled(text)
+        self._instructions_left -= instructions
+        if self._instructions_left < 0:
+            raise NgsiError(f"the regular expressions compile to more than {INSTRUCTIONS_MAX:,} instructions")
+
+        def search(value: str) -> object:
+            self.spend(_SEARCH_STEPS + instructions * len(value))
+            return find(value)
+
+        return search
+
+
 class Statement(NamedTuple):
     """One condition of an expression. Without `test`, it checks that the path exists."""
 
@@ -44,7 +87,7 @@ class Statement(NamedTuple):
     test: Test | None
     negated: bool
 
-    def matches(self, entity: Entity) -> bool:
+    def matches(self, entity: Entity, work: Work) -> bool:
         attribute = entity.builtin(self.attribute) or entity.attributes.get(self.attribute)
         target: Attribute | Metadata | None = attribute
         if attribute is not None and self.metadata is not None:
@@ -59,45 +102,43 @@ class Statement(NamedTuple):
         if target.type in DATE_TYPES and value is not None:
             return self.test("date", value) != self.negated
         items = value if isinstance(value, list) else (value,)
+        work.spend(_ITEM_STEPS * len(items))
         return any(type(item) in _KINDS and self.test(_KINDS[type(item)], item) for item in items) != self.negated
 
 
-def parse_statements(text: str, parameter: str) -> list[Statement]:
+def parse_statements(text: str, parameter: str, work: Work) -> list[Statement]:
     """Parse the value of the parameter `q` or `mq`. An entity must match all of the statements."""
     if len(text) > TEXT_CHARACTERS or len(parts := _split(text.removesuffix(";"), ";")) > STATEMENTS_MAX:
         raise NgsiError(f"{parameter} may have at most {TEXT_CHARACTERS} characters and {STATEMENTS_MAX} statements")
     statements = []
     for part in parts:
         try:
-            statements.append(_statement(part.strip(), is_metadata=parameter == "mq"))
+            statements.append(_statement(part.strip(), work, is_metadata=parameter == "mq"))
         except NgsiError as error:
             raise NgsiError(f"invalid {parameter} at {part[:64]!r}: {error}") from None
     return statements
 
 
 @lru_cache(maxsize=256)
-def pattern(text: str) -> Callable[[str], object]:
-    """Compile a regular expression, and return a function that searches a string for it in linear time."""
-    if text == ".*":
-        return lambda _: True
+def _compiled(text: str) -> tuple[Callable[[str], object], int]:
     options = re2.Options()
     options.log_errors, options.max_mem, options.never_capture = False, PATTERN_BYTES, True
     if not 0 < len(text) <= TEXT_CHARACTERS:
         raise NgsiError(f"a regular expression must have 1 to {TEXT_CHARACTERS} characters")
     try:
-        search: Callable[[str], object] = re2.compile(text, options).search
+        program = re2.compile(text, options)
     except re2.error as error:
         reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error
         raise NgsiError(f"{text[:64]!r} is not a regular expression in RE2 syntax: {reason}") from None
-    return search
+    return program.search, program.programsize
 
 
-def _statement(text: str, *, is_metadata: bool) -> Statement:
+def _statement(text: str, work: Work, *, is_metadata: bool) -> Statement:
     found = _STATEMENT.fullmatch(text) or _COLON_STATEMENT.fullmatch(text)
     if found is None:
         left, test, negated = text.removeprefix("!"), None, text.startswith("!")
     else:
-        left, test, negated = found[1], _test(found[2], found[3].strip()), found[2] == "!="
+        left, test, negated = found[1], _test(found[2], found[3].strip(), work), found[2] == "!="
     attribute, *path = (_unquoted(one) for one in _split(left.strip(), "."))
     identifier(attribute, "the attribute name")
     if not all(path) or FORBIDDEN.search("".join(path)):
@@ -107,9 +148,9 @@ def _statement(text: str, *, is_metadata: bool) -> Statement:
     return Statement(attribute, path.pop(0) if is_metadata else None, path, test, negated)
 
 
-def _test(sign: str, text: str) -> Test:
+def _test(sign: str, text: str, work: Work) -> Test:
     if sign == "~=":
-        search = pattern(text[1:-1] if len(text) > 2 and text[0] == text[-1] == "'" else text)
+        search = work.pattern(text[1:-1] if len(text) > 2 and text[0] == text[-1] == "'" else text)
         return lambda kind, value: kind == "string" and bool(search(value))
     bounds, choices = _split(text, ".."), _split(text, ",")
     if len(bounds) > 2 or (len(bounds) > 1 and len(choices) > 1):

@@ -20,6 +20,7 @@ Point = tuple[float, float]
 Bounds = tuple[float, float, geo.Ranges]
 """A bounding box: its southern and northern latitude, and its ranges of longitudes."""
 
+POSITIONS_MAX: Final = 12_000
 GEO_TYPES: Final = frozenset(("geo:json", "geo:point", "geo:line", "geo:box", "geo:polygon"))
 _DEPTHS: Final = {"Point": 0, "MultiPoint": 1, "LineString": 1, "MultiLineString": 2, "Polygon": 2, "MultiPolygon": 3}
 """How many lists enclose the positions of each GeoJSON geometry."""
@@ -58,6 +59,12 @@ def point_of(type: str, value: Any) -> Point | None:
     return None
 
 
+def positions_of(type: str, value: Any) -> list[Point]:
+    """Return all positions in a validated location attribute."""
+    point = point_of(type, value)
+    return _corners(type, value) if point is None else [point]
+
+
 def _corners(type: str, value: Any) -> list[Point]:
     """Return all positions in a validated location attribute that is not a point."""
     if type != "geo:json":
@@ -85,6 +92,8 @@ class GeoQuery:
     def __init__(self, georel: str, geometry: str, coords: str) -> None:
         if not (georel and geometry and coords):
             raise NgsiError("georel, geometry and coords must be given together")
+        if coords.count(";") >= POSITIONS_MAX:
+            raise NgsiError(f"coords may have at most {POSITIONS_MAX:,} positions")
         points = [_point(one, "coords") for one in coords.split(";")]
         _check_shape(geometry, points, "coords")
         relation, *modifiers = georel.split(";")

@@ -20,6 +20,8 @@ from cluster.ngsi.rendering import Form, rendered, selected
 from cluster.ngsi.subscription import Http, HttpCustom, Notify, Subscription
 
 MACROS_MAX: Final = 256
+INSERTED_CHARACTERS: Final = 256 << 10
+"""Maximum total length of the values that macros insert into a request, unless twice the entity is longer."""
 _MACRO: Final = re.compile(r"\$\{([^{}]*)\}")
 _NAME: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _HEADER: Final = re.compile(r"[\w.-]+", re.ASCII)
@@ -59,6 +61,7 @@ def example_url(endpoint: Http) -> str:
 
 
 def notification_request(subscription: Subscription, change: Change) -> Request:
+    """Raises NgsiError if the entity's values would make the request too large, or lead it to another path."""
     notify, entity = subscription.definition.notification, change.entity
     form = _FORMS.get(notify.attrs_format, "normalized")
     data = rendered(entity, _attributes(notify, change), form, notify.metadata, change)
@@ -100,19 +103,30 @@ def _customised(plain: Request, custom: HttpCustom, change: Change) -> Request:
     entity = change.entity
     values = {"id": entity.id, "type": entity.type, "service": entity.service, "servicePath": entity.path}
     values |= {name: one.value for name, one in entity.attributes.items() if one.value is not None}
+    space = most = max(INSERTED_CHARACTERS, 2 * len(msgspec.json.encode(entity)))
+
+    def inserted(name: str, absent: str | None) -> str:
+        nonlocal space
+        text = _text(values.get(name, absent))
+        if (space := space - len(text)) < 0:
+            raise NgsiError(f"the macros would insert more than {most:,} characters into the request")
+        return text
 
     def filled(
         template: str, escape: Callable[[str], str] = str, decode: Callable[[str], str] = str, absent: str | None = ""
     ) -> str:
         pieces = _MACRO.split(template)  # text and macro names alternate
-        return "".join(
-            escape(_text(values.get(one, absent))) if at % 2 else decode(one) for at, one in enumerate(pieces)
-        )
+        return "".join(escape(inserted(one, absent)) if at % 2 else decode(one) for at, one in enumerate(pieces))
 
     def json_value(template: str) -> Any:
-        return values.get(whole[1]) if (whole := _MACRO.fullmatch(template)) else filled(template, absent=None)
+        text = filled(template, absent=None)  # also counts the value of a whole macro
+        return values.get(whole[1]) if (whole := _MACRO.fullmatch(template)) else text
 
     url = filled(custom.url, lambda text: quote(text, safe=":"))
+    # Escaping does not help here: `%2E%2E` is a dot segment too. A value has no unescaped slash, so the segments align.
+    for written, segment in zip(*(re.split("[?#]", one)[0].split("/") for one in (custom.url, url)), strict=False):
+        if segment != written and unquote(segment) in (".", ".."):
+            raise NgsiError(f"a macro would make {unquote(segment)!r} a segment of the URL's path")
     parameters = sorted((filled(name), filled(value)) for name, value in custom.qs.items())
     if query := urlencode([pair for pair in parameters if all(pair)], quote_via=quote):
         url += f"{'&' if '?' in url else '?'}{query}"

@@ -11,13 +11,15 @@ import msgspec
 from cluster.language.geo import metres_between
 from cluster.ngsi.entity import Entity
 from cluster.ngsi.errors import NgsiError
-from cluster.ngsi.expression import parse_statements, pattern
+from cluster.ngsi.expression import Work, parse_statements
 from cluster.ngsi.location import GeoQuery, Point, point_of
 from cluster.ngsi.syntax import identifier, in_paths
 
 PATTERNS_MAX: Final = 64
 ORDER_KEYS_MAX: Final = 8
 Text = Annotated[str, msgspec.Meta(min_length=1)]
+_SORTED_BYTES: Final = 1024
+"""How much of an object or an array decides its order. Whole keys would be a copy of all entities."""
 _RANKS: Final = {type(None): 0, int: 1, float: 1, str: 2, dict: 3, list: 4, bool: 5}
 
 
@@ -49,14 +51,22 @@ class Query:
 
     Args:
         having: If not empty, an entity must have one of these attributes.
+        is_stored: As for `Work`.
 
     Attributes:
         ids: The only ids that can match, or None if other ids can match too.
     """
 
     def __init__(
-        self, paths: tuple[str, ...], selectors: Sequence[Selector], expression: Expression, having: Sequence[str] = ()
+        self,
+        paths: tuple[str, ...],
+        selectors: Sequence[Selector],
+        expression: Expression,
+        having: Sequence[str] = (),
+        *,
+        is_stored: bool = False,
     ) -> None:
+        self._work = Work(is_stored=is_stored)
         self._having = frozenset(having)
         self._paths = paths
         self._by_id: dict[str, list[Selector]] = {}
@@ -69,7 +79,7 @@ class Query:
             statement
             for name, text in (("q", expression.q), ("mq", expression.mq))
             if text is not None
-            for statement in parse_statements(text, name)
+            for statement in parse_statements(text, name, self._work)
         ]
         place = (expression.georel or "", expression.geometry or "", expression.coords or "")
         self.geo = GeoQuery(*place) if any(place) else None
@@ -83,17 +93,20 @@ class Query:
             self._by_pattern.append(one)
         else:
             self._by_id.setdefault(identifier(one.id, "the entity id"), []).append(one)
-        self._patterns |= {text: pattern(text) for text in (one.id_pattern, one.type_pattern) if text is not None}
+        for text in (one.id_pattern, one.type_pattern):
+            if text is not None and text not in self._patterns:
+                self._patterns[text] = self._work.pattern(text)
         if max(len(self._patterns), len(self._by_pattern)) > PATTERNS_MAX:
             raise NgsiError(f"entities may be selected by at most {PATTERNS_MAX} patterns")
 
     def matches(self, entity: Entity) -> bool:
-        """Return whether the entity is selected. Raises NgsiError if that depends on a nearby line or area."""
+        """Return whether the entity is selected. Raises NgsiError for a nearby line or area, or for too much work."""
+        self._work.steps = 0
         return (
             in_paths(entity.path, self._paths)
             and any(self._selects(one, entity) for one in (*self._by_id.get(entity.id, ()), *self._by_pattern))
             and not (self._having and self._having.isdisjoint(entity.attributes))
-            and all(statement.matches(entity) for statement in self._statements)
+            and all(statement.matches(entity, self._work) for statement in self._statements)
             and (self.geo is None or _is_located(entity, self.geo))
         )
 
@@ -140,4 +153,6 @@ def _sort_key(name: str, centre: Point | None, entity: Entity) -> Any:
                 return metres_between(*point, *centre)
     attribute = entity.builtin(name) or entity.attributes.get(name)
     value = None if attribute is None else attribute.value
-    return _RANKS[type(value)], msgspec.json.encode(value) if isinstance(value, dict | list | None) else value
+    return _RANKS[type(value)], msgspec.json.encode(value)[:_SORTED_BYTES] if isinstance(
+        value, dict | list | None
+    ) else value

@@ -16,7 +16,7 @@ Form = Literal["normalized", "keyValues", "values", "unique"]
 def selected(entity: Entity, names: Sequence[str]) -> dict[str, Attribute]:
     """Return the named attributes, in that order. No names, or `*`, selects all attributes that are not built in."""
     found: dict[str, Attribute] = {}
-    for name in names or ("*",):
+    for name in dict.fromkeys(names or ("*",)):
         if name == "*":
             found |= {key: one for key, one in entity.attributes.items() if key != EXPIRES}
         elif attribute := entity.attributes.get(name) or entity.builtin(name):

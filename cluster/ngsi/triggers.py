@@ -6,14 +6,15 @@ subscription, or a restart, therefore cannot alter which changes were notified.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final
 
 from cluster.ngsi.changes import Change
+from cluster.ngsi.entity import Entity
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.query import Expression, Query
 from cluster.ngsi.subscription import Condition, Subscription
 from cluster.ngsi.syntax import date_at
+from cluster.quota import share_of
 
 PER_ENTITY_MAX: Final = 500
 BY_PATTERN_MAX: Final = 1000
@@ -50,24 +51,27 @@ class Statistics:
 class Trigger:
     """A subscription, prepared for testing changes. The constructor raises NgsiError if its subject is invalid."""
 
-    def __init__(self, subscription: Subscription, former: Trigger | None = None) -> None:
+    def __init__(self, subscription: Subscription, former: Trigger | None = None, *, is_stored: bool = False) -> None:
         subject = subscription.definition.subject
         self.subscription = subscription
         self._condition = subject.condition or Condition()
-        self.query = Query(subscription.paths, subject.entities, self._condition.expression or Expression())
+        expression = self._condition.expression or Expression()
+        self.query = Query(subscription.paths, subject.entities, expression, is_stored=is_stored)
         self.statistics: Statistics = former.statistics if former else Statistics()
         self.fired_us: int = former.fired_us if former else 0
         self.is_active = subscription.definition.status != "inactive"
 
-    def is_due(self, change: Change, now_us: int) -> bool:
-        """Return whether the change triggers the subscription. Call `fire` if it is then notified."""
+    def is_armed(self, now_us: int) -> bool:
+        """Return whether the subscription is active, and neither throttled nor expired."""
         definition = self.subscription.definition
-        if not self.is_active or now_us < self.fired_us + definition.throttling * 1e6 or not self._is_wanted(change):
+        if not self.is_active or (definition.throttling and now_us < self.fired_us + definition.throttling * 1e6):
             return False
-        if definition.expires and self.subscription.is_expired(date_at(now_us)):
-            return False
+        return not (definition.expires and self.subscription.is_expired(date_at(now_us)))
+
+    def matches(self, entity: Entity, now_us: int) -> bool:
+        """Return whether the subject selects an entity. The owner must be allowed to read it: a failure reveals it."""
         try:
-            return self.query.matches(change.entity)
+            return self.query.matches(entity)
         except NgsiError as error:
             self.statistics.record_failure(str(error), now_us)
             return False
@@ -77,7 +81,8 @@ class Trigger:
         self.fired_us = now_us
         self.is_active = self.subscription.definition.status != "oneshot"
 
-    def _is_wanted(self, change: Change) -> bool:
+    def wants(self, change: Change) -> bool:
+        """Return whether the subscription is about this kind of change, and about one of the changed attributes."""
         condition = self._condition
         types = condition.alteration_types or ("entityCreate", "entityChange")
         if change.alteration in ("entityCreate", "entityDelete"):
@@ -94,7 +99,7 @@ class Trigger:
             return False
         notify = self.subscription.definition.notification
         is_empty = notify.only_changed_attrs and notify.attrs and {"*", *names}.isdisjoint(notify.attrs)
-        return not is_empty and any(not condition.attrs or name in condition.attrs for name in names)
+        return not is_empty and bool(set(names).intersection(condition.attrs) if condition.attrs else names)
 
 
 class Triggers:
@@ -108,13 +113,18 @@ class Triggers:
         self.by_id: dict[str, Trigger] = {}
         self._index: dict[tuple[str, str], dict[str, Trigger]] = {}  # the entity id "" stands for patterns
 
-    def check_capacity(self, trigger: Trigger) -> None:
-        """Raise NgsiError if adding the subscription would exceed a limit."""
+    def check_capacity(self, trigger: Trigger, user: str) -> None:
+        """Raise NgsiError if adding the subscription would exceed a limit, or the share of `user`."""
         for key in _keys(trigger):
-            most, others = PER_ENTITY_MAX if key[1] else BY_PATTERN_MAX, self._index.get(key, {})
-            if len(others) >= most and trigger.subscription.id not in others:
-                which = f"for the entity {key[1]}" if key[1] else "with an idPattern"
-                raise NgsiError(f"this service has {most} subscriptions {which}, the limit", "NoResourcesAvailable")
+            most, present = PER_ENTITY_MAX if key[1] else BY_PATTERN_MAX, self._index.get(key, {})
+            if len(present) < most // 2 or trigger.subscription.id in present:
+                continue
+            which = f"subscriptions for the entity {key[1]}" if key[1] else "subscriptions with an idPattern"
+            held = sum(one.subscription.owner == user for one in present.values())
+            if len(present) >= most:
+                raise NgsiError(f"this service has {most} {which}, the limit", "NoResourcesAvailable")
+            if held >= share_of(user, most, len(present) - held):
+                raise NgsiError(f"this user has {held} {which}, its share of {most}", "NoResourcesAvailable")
 
     def put(self, trigger: Trigger) -> None:
         """Add a subscription, or replace the one with the same id."""
@@ -129,12 +139,9 @@ class Triggers:
         self._unindex(id)
         del self.by_id[id]
 
-    def due(self, change: Change, now_us: int) -> Iterator[Trigger]:
-        """Yield the subscriptions that the change triggers."""
-        for entity_id in (change.entity.id, ""):
-            for trigger in self._index.get((change.entity.service, entity_id), {}).values():
-                if trigger.is_due(change, now_us):
-                    yield trigger
+    def candidates(self, entity: Entity) -> list[Trigger]:
+        """Return the subscriptions that name the entity's id or have a pattern."""
+        return [one for id in (entity.id, "") for one in self._index.get((entity.service, id), {}).values()]
 
     def _unindex(self, id: str) -> None:
         for key in _keys(self.by_id[id]):

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import secrets
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
@@ -21,7 +22,7 @@ IDLE_S = 60.0
 CLIENTS_MAX = 1_000
 """Maximum number of clients. Beyond it, the client that has been idle for longest is closed."""
 REQUESTS_MAX = 256
-"""Maximum number of requests that wait for one client's acknowledgements."""
+"""Maximum number of one user's requests that wait for acknowledgements, and thus of its busy clients."""
 
 
 @dataclass(slots=True)
@@ -37,24 +38,30 @@ class PublishingClients:
     def __init__(self, connect: Callable[..., Client]) -> None:
         self._connect = connect
         self._clients: dict[tuple[str, str], _SharedClient] = {}  # least recently used first
+        self._waiting: Counter[str] = Counter()  # by user, who may log in with many tokens
         self._closing: set[asyncio.Task[None]] = set()
 
     @contextlib.asynccontextmanager
     async def client_of(self, caller: Caller) -> AsyncIterator[Client]:
         """Yield the caller's connected client. Raises HttpError at a limit, and KittiwakeError if it cannot connect."""
-        login = caller.permission.user, caller.request.password if caller.permission.user else ""
+        user = caller.permission.user
+        if self._waiting[user] >= REQUESTS_MAX:
+            raise HttpError(429, "too_many", f"{REQUESTS_MAX} requests of this user are waiting; nothing was published")
+        login = user, caller.request.password if user else ""
         shared = self._clients.pop(login, None)
         if shared is None or shared.client.closed:
             if len(self._clients) >= CLIENTS_MAX:
                 self._close_least_used()
             shared = _SharedClient(self._connect(**caller.client_options(f"http-{secrets.token_hex(4)}")))
         self._clients[login] = shared
-        if shared.requests >= REQUESTS_MAX:
-            raise HttpError(429, "too_many", f"{REQUESTS_MAX} requests of this user are waiting; nothing was published")
+        self._waiting[user] += 1
         shared.requests += 1
         try:
             yield await shared.client
         finally:
+            self._waiting[user] -= 1
+            if not self._waiting[user]:
+                del self._waiting[user]
             shared.requests -= 1
             shared.used_s = time.monotonic()
 

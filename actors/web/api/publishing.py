@@ -31,6 +31,7 @@ from actors.web.api.forms import (
 from actors.web.api.logins import Caller
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker, Limits
+from cluster.client.turns import in_turns
 from cluster.config import Config, MqttPayload
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.duration import seconds_of
@@ -66,8 +67,8 @@ class Publishing:
         async def publish(client: Client) -> dict[int, str]:
             nonlocal warning
             if body.find(b"[", 1) > 0:
-                warning = _flatten_lists(readings, client.limits)
-            keys: list[str | RejectedError] = [self._key(given.key, one) for one in readings] if given.key else []
+                warning = await _flatten_lists(readings, client.limits)
+            keys = [self._key(given.key, one) async for one in in_turns(readings)] if given.key else []
             return await client._publish_each(readings, given.ack, valid_for, keys)
 
         await self._acknowledged(caller, publish, readings)
@@ -135,7 +136,7 @@ class Publishing:
             elif losses.latest:
                 warning = f"the payload {losses.latest}"
             publications = []
-            for one in readings:
+            async for one in in_turns(readings):
                 if carried and len(readings) > 1:  # the whole body would reveal the other readings
                     carried = content_attributes(reading_content(content, reading_payload(one)), string_bytes)
                 publications.append(carried | one)
@@ -208,10 +209,10 @@ def _readings_in(body: bytes) -> list[Any]:
     return readings
 
 
-def _flatten_lists(readings: list[Any], limits: Limits) -> str:
+async def _flatten_lists(readings: list[Any], limits: Limits) -> str:
     """Replace each reading that has a list by the attributes of the same MQTT payload. Return a warning, or ""."""
     warning = ""
-    for index, reading in enumerate(readings):
+    async for index, reading in in_turns(enumerate(readings)):
         if type(reading) is dict and _has_list(reading):
             collector = flattened(reading, limits.attributes, limits.string_bytes)
             readings[index] = collector.found

@@ -28,15 +28,16 @@ from actors.web.api.forms import (
     Parameters,
     Problem,
     Reading,
-    Readings,
     Ticket,
 )
 from actors.web.api.logins import Caller, Logins
+from actors.web.bodies import list_response
 from cluster.client import Client, Notification, Subscription
 from cluster.client.filters import has_rule
 from cluster.config import WebSettings
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.past import NOW, Past, past_of, split_past, with_past
+from cluster.quota import Quota
 from cluster.timestamps import iso_text
 
 HEARTBEAT_S = 15.0
@@ -71,7 +72,7 @@ class Receiving:
         self._logins = logins
         self._connect = connect
         self._open: Counter[str] = Counter()  # by the caller's address
-        self._total = 0
+        self._viewers = Quota(settings.viewers)
         self._tickets: dict[str, _IssuedTicket] = {}  # oldest first
 
     async def ticket(self, _: web.Request, caller: Caller, __: Parameters, ___: bytes) -> Ticket:
@@ -90,7 +91,7 @@ class Receiving:
             raise RefusedError("the ticket is unknown or has expired; POST /v1/tickets issues one", code="login")
         return await self._logins.check(ticket.caller.request)
 
-    async def latest(self, _: web.Request, caller: Caller, given: LatestParameters, __: bytes) -> Readings:
+    async def latest(self, _: web.Request, caller: Caller, given: LatestParameters, __: bytes) -> web.Response:
         if has_rule(given.filter):
             raise HttpError(400, "filter", "/v1/latest takes a filter without a rule; use /v1/events for rules")
         if given.since is not None and given.per is None:
@@ -123,7 +124,9 @@ class Receiving:
                         add(batch)
         except TimeoutError:
             raise HttpError(504, "timeout", f"the search took more than {LATEST_S:g} s; narrow it") from None
-        return Readings([_reading(one) for one in sorted(newest.values(), key=lambda one: one.time)])
+        response = await list_response(sorted(newest.values(), key=lambda one: one.time), _reading, b'{"readings":%b}')
+        response.headers["Cache-Control"] = "no-store"
+        return response
 
     async def events(
         self, request: web.Request, caller: Caller, given: EventsParameters, _: bytes
@@ -188,11 +191,10 @@ class Receiving:
     @contextlib.asynccontextmanager
     async def _client_of(self, caller: Caller, ticket_name: str = "") -> AsyncIterator[Client]:
         """Yield a new client of the caller, within the limits for open pages. The ticket lasts while it is open."""
-        address, settings = caller.request.address, self._settings
-        if self._total >= settings.viewers or self._open[address] >= settings.viewers_per_address:
+        address, user = caller.request.address, caller.permission.user
+        if self._open[address] >= self._settings.viewers_per_address or not self._viewers.take(user):
             raise HttpError(429, "too_many", "too many subscriptions are open (web.viewers, web.viewers_per_address)")
         ticket = self._tickets.get(ticket_name) or _IssuedTicket(caller, 0)
-        self._total += 1
         self._open[address] += 1
         ticket.streams += 1
         try:
@@ -201,7 +203,7 @@ class Receiving:
             ) as client:
                 yield client
         finally:
-            self._total -= 1
+            self._viewers.release(user)
             self._open[address] -= 1
             if not self._open[address]:
                 del self._open[address]

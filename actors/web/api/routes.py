@@ -6,7 +6,6 @@ Every failure is a JSON `Problem`. A request is authenticated before its body is
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any, Final
@@ -17,18 +16,15 @@ from aiohttp.typedefs import Handler
 
 from actors.web.api import forms
 from actors.web.api.clients import PublishingClients
-from actors.web.api.forms import BODY_BYTES, HttpError, Problem
+from actors.web.api.forms import HttpError, Problem
 from actors.web.api.logins import CHALLENGE, Caller, Logins
 from actors.web.api.openapi import EVENT_STREAM, Route, openapi_document
 from actors.web.api.publishing import Publishing
 from actors.web.api.receiving import Receiving, failed_stream
+from actors.web.bodies import Bodies
 from actors.web.guard import visitor_address
 from actors.web.site import Site
 from cluster.errors import ConnectionLostError, FilterNotPermittedError, KittiwakeError
-
-BODY_S = 30.0
-BODIES_BYTES = 64 << 20
-"""Maximum total size of the bodies of the requests in progress."""
 
 _STATUS: Final = {
     **dict.fromkeys(("login", "expired"), 401),
@@ -144,7 +140,7 @@ class _Api:
         self._clients = PublishingClients(site.connect)
         self._publishing = Publishing(site.config, self._clients)
         self._receiving = Receiving(self._settings, self._logins, site.connect)
-        self._bodies_bytes = 0
+        self._bodies = Bodies()
 
     async def running(self, _: web.Application) -> AsyncIterator[None]:
         task = asyncio.create_task(self._clients.close_idle())
@@ -161,39 +157,18 @@ class _Api:
             else:
                 caller = await self._logins.authenticate(request, visitor_address(request, self._settings))
             parameters = _parameters(request, route.parameters)
-            async with self._body(request) as body:
-                result = await act(request, caller, parameters, body)
+            if route.bodies:
+                async with self._bodies.read(request, caller.permission.user) as body:
+                    result = await act(request, caller, parameters, body)
+            else:
+                async with self._bodies.read(request, caller.permission.user):
+                    pass  # a stream must not hold a body for as long as it lasts
+                result = await act(request, caller, parameters, b"")
             if isinstance(result, web.StreamResponse):
                 return result
             return web.Response(status=204) if result is None else _json(200, result)
 
         return handle
-
-    @contextlib.asynccontextmanager
-    async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
-        """Yield a request's decompressed body, and count it against the limits until the block ends."""
-        too_large = f"the body is larger than {BODY_BYTES:,} bytes; send several requests"
-        if (request.content_length or 0) > BODY_BYTES:
-            raise HttpError(413, "too_large", too_large)
-        body, content = bytearray(), request.content
-        try:
-            try:
-                async with asyncio.timeout(None if content.is_eof() else BODY_S):
-                    while not content.at_eof():
-                        chunk = await content.readany()
-                        body += chunk
-                        self._bodies_bytes += len(chunk)
-                        if len(body) > BODY_BYTES:
-                            raise HttpError(413, "too_large", too_large)
-                        if self._bodies_bytes > BODIES_BYTES:
-                            raise HttpError(429, "too_many", "too many large requests at once; nothing was published")
-            except TimeoutError:
-                raise HttpError(408, "timeout", f"the body did not arrive within {BODY_S:g} s") from None
-            except web.RequestPayloadError:
-                raise HttpError(400, "malformed", "the body does not match its Content-Encoding or length") from None
-            yield bytes(body)
-        finally:
-            self._bodies_bytes -= len(body)
 
 
 def _parameters(request: web.Request, kind: type[forms.Parameters]) -> forms.Parameters:

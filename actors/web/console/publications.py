@@ -6,13 +6,15 @@ import asyncio
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
+from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
 from cluster.admin import Document
+from cluster.client.turns import in_turns
 from cluster.config import Config
-from cluster.config.ngsi import RECORD_ATTRIBUTES, SERVER_CLIENT_ID
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.errors import KittiwakeError
 from cluster.language.normal import Value
 from cluster.language.printer import literal_text
+from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_ATTRIBUTE
 
 if TYPE_CHECKING:
@@ -41,10 +43,10 @@ class SeenPublication(NamedTuple):
         """Return whether this publication is visible to a filter that uses the attributes `names`.
 
         An ordinary reading is visible to every filter. A rule's result is visible only to filters that test the
-        attribute with the rule's name, and a record of the NGSI server only to those that test its attribute.
+        attribute with the rule's name, and a record of the NGSI server to none.
         """
         if self.publisher == SERVER_CLIENT_ID:
-            return RECORD_ATTRIBUTES.intersection(self.attributes).issubset(names)
+            return RECORD_ATTRIBUTES.isdisjoint(self.attributes)
         if not self.publisher.startswith(PUBLISHER_PREFIX):
             return True
         return (SHARED_ATTRIBUTE if SHARED_ATTRIBUTE in self.attributes else NAME_ATTRIBUTE) in names

@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 
 from actors.web.console.publications import SeenPublication, pages_backwards
-from actors.web.output import in_turns
 from cluster.admin import Document
 from cluster.client import Client, Notification
+from cluster.client.turns import in_turns
 from cluster.config import Config
 from cluster.errors import FilterError
 from cluster.folding.query import Query

@@ -16,9 +16,9 @@ from actors.commands.why import NoAnswer, read_publication
 from actors.web.console.publications import Recipients, SeenPublication, pages_backwards
 from actors.web.console.stops import way_of
 from actors.web.console.trying import read_text
-from actors.web.output import in_turns
 from cluster.admin import Admin, Document
 from cluster.client.core.attributes import AttributePacker, Limits
+from cluster.client.turns import in_turns
 from cluster.config import Config
 from cluster.errors import FilterError, KittiwakeError, RejectedError
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK

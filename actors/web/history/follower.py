@@ -27,10 +27,11 @@ from actors.web.history.devices import StationPast, Track, changes_of, crossings
 from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
 from actors.web.history.timelines import Report, Timeline
-from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, in_turns, microseconds_in, open_output, tables_of
+from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in, open_output, tables_of
 from actors.web.portal.extraction import Extractor
 from actors.web.portal.series import Bounds, Crossing
 from actors.web.users import KnownUsers, Visitor
+from cluster.client.turns import in_turns
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.readings.limits import Limits
