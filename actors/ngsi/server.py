@@ -86,6 +86,7 @@ class Server:
             self._budgets = {user: one for user, one in self._budgets.items() if not one.is_unused(now_ms)}
             try:
                 await self._storage.verify()
+                await self.subscriptions.follow_users()
                 await self.entities.expire()
             except SupersededError:
                 raise

@@ -34,6 +34,7 @@ from cluster.ngsi.subscription import Subscription, parse_definition
 from cluster.ngsi.syntax import date_at
 from cluster.ngsi.triggers import Trigger, Triggers
 from cluster.quota import share_of
+from cluster.users.document import LISTED
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
 
@@ -54,6 +55,7 @@ class Subscriptions:
         self.allowed = AllowedUrls(config.ngsi.endpoints)
         self.triggers = Triggers()
         self._gate = gate
+        self._users_version = 0
         self._cipher = SubscriptionCipher(key)
         self._queues: dict[str, Queue] = {}
         self._deactivated: list[Trigger] = []
@@ -80,11 +82,11 @@ class Subscriptions:
 
     def visible(self, permission: Permission, service: str) -> list[Trigger]:
         """Return the subscriptions of a service that the user may see and change, oldest first."""
-        return [one for one in self.triggers.by_id.values() if _is_visible(one.subscription, permission, service)]
+        return [one for one in self.triggers.by_id.values() if self._is_visible(one.subscription, permission, service)]
 
     def get(self, permission: Permission, service: str, id: str) -> Trigger:
         trigger = self.triggers.by_id.get(id)
-        if trigger is None or not _is_visible(trigger.subscription, permission, service):
+        if trigger is None or not self._is_visible(trigger.subscription, permission, service):
             raise NgsiError(f"there is no subscription {id[:64]!r} in this service", "NotFound")
         return trigger
 
@@ -106,7 +108,8 @@ class Subscriptions:
             if most is not None and len(self._owned(permission.user)) >= most:
                 raise NgsiError(f"this user has {most} subscriptions, the role's limit", "NoResourcesAvailable")
             id, now_us = secrets.token_hex(12), self.storage.now_us()
-            await self._put(Subscription(id, service, paths, permission.user, caller.guest, now_us, definition), None)
+            subscription = Subscription(id, service, paths, permission.user, caller.guest, now_us, definition)
+            await self._put(replace(subscription, identity=permission.identity), None)
         return id
 
     async def update(self, permission: Permission, service: str, id: str, body: object) -> None:
@@ -122,11 +125,37 @@ class Subscriptions:
     async def delete(self, permission: Permission, service: str, id: str) -> None:
         """Delete a subscription. Its queued notifications are not sent."""
         async with self._changing:
-            subscription = self.get(permission, service, id).subscription
-            await self.storage.verify()
-            await self.storage.delete(_key(id))
-            self.triggers.remove(id)
-            await self._delete_unused(subscription)
+            await self._delete(self.get(permission, service, id).subscription)
+
+    async def follow_users(self) -> None:
+        """Delete the subscriptions of removed users, if the users have changed."""
+        if (version := self._gate.version) == self._users_version:
+            return
+        async with self._changing:
+            for one in [one.subscription for one in self.triggers.by_id.values() if self._is_orphan(one.subscription)]:
+                await self._delete(one)
+                log.warning("subscription %s is deleted, because its owner %r was removed", one.id, one.owner)
+        self._users_version = version
+
+    async def _delete(self, subscription: Subscription) -> None:
+        await self.storage.verify()
+        await self.storage.delete(_key(subscription.id))
+        self.triggers.remove(subscription.id)
+        await self._delete_unused(subscription)
+
+    def _is_visible(self, subscription: Subscription, permission: Permission, service: str) -> bool:
+        """Users see their own subscriptions. A user who may publish and receive everything sees all."""
+        is_own = subscription.owner == permission.user and not self._is_orphan(subscription)
+        return subscription.service == service and (is_own or _is_operator(permission))
+
+    def _is_orphan(self, subscription: Subscription) -> bool:
+        # Earlier releases stored no identity.
+        identity = subscription.identity or (LISTED if subscription.guest is None else "")
+        return self._gate.has_removed(subscription.owner, identity)
+
+    def _permission_of(self, subscription: Subscription) -> Permission | None:
+        """Return the owner's current permission, and never that of a new user with the same name."""
+        return None if self._is_orphan(subscription) else self._gate.permission(subscription.owner, subscription.guest)
 
     async def _put(self, subscription: Subscription, former: Trigger | None) -> None:
         try:
@@ -149,7 +178,7 @@ class Subscriptions:
 
     def _sharer(self, subscription: Subscription) -> str:
         """Return the user whose share a subscription takes. An operator, who can delete any, is not limited to one."""
-        permission = self._gate.permission(subscription.owner, subscription.guest)
+        permission = self._permission_of(subscription)
         return "" if permission is not None and _is_operator(permission) else subscription.owner
 
     def _queue_for(self, subscription: Subscription) -> str:
@@ -166,7 +195,7 @@ class Subscriptions:
         return next(alike, secrets.token_hex(6))
 
     async def _open_queue(self, name: str, subscription: Subscription) -> None:
-        permission = self._gate.permission(subscription.owner, subscription.guest)
+        permission = self._permission_of(subscription)
         most = None if permission is None else permission.limits.durable_sessions
         held = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
         if most is not None and held >= most:
@@ -194,7 +223,7 @@ class Subscriptions:
     def may_receive(self, trigger: Trigger, entity: Entity, known: dict[str, bool] | None = None) -> bool:
         """Return whether the subscription's owner may read the entity now. `known` keeps the answers by filter."""
         subscription = trigger.subscription
-        permission = self._gate.permission(subscription.owner, subscription.guest)
+        permission = self._permission_of(subscription)
         if permission is None:
             trigger.statistics.record_failure("the subscription's owner can no longer log in", self.storage.now_us())
             return False
@@ -257,11 +286,6 @@ class Subscriptions:
 
 def _key(id: str) -> str:
     return f"ngsi#subscription#{id}"
-
-
-def _is_visible(subscription: Subscription, permission: Permission, service: str) -> bool:
-    """Users see their own subscriptions. A user who may publish and receive everything sees all."""
-    return subscription.service == service and (_is_operator(permission) or subscription.owner == permission.user)
 
 
 def _is_operator(permission: Permission) -> bool:

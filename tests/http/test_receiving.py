@@ -75,7 +75,7 @@ async def test_the_past_resumes_a_stream_or_a_gap_is_reported(tmp_path):
 
 @conversation
 async def test_a_stream_ends_with_its_login_and_a_ticket_with_its_stream(tmp_path, monkeypatch):
-    monkeypatch.setattr(receiving, "HEARTBEAT_S", 0.05)
+    monkeypatch.setattr(receiving, "HEARTBEAT_S", 3600)
     set_users(tmp_path, ROLES)
     async with api_of(tmp_path) as api:
         ticket = (await api.post("tickets", b"", user="viewer"))["ticket"]

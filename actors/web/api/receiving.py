@@ -175,6 +175,7 @@ class Receiving:
             while loop.time() < due_s:
                 if request.transport is None:
                     raise ConnectionResetError("the caller has disconnected")
+                await self._logins.confirm(caller)
                 await report_gaps()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(min(due_s, loop.time() + POLL_S)):
