@@ -135,15 +135,16 @@ class Account:
 
         private: dict[Any, list[str]] = {}
         for name in names:
-            for spelling in spellings(seen.get(name)):
+            for spelling in _spellings(seen.get(name)):
                 private.setdefault(spelling, []).append(name)
         for name in seen.keys() - names - {TOPIC}:
-            for spelling in spellings(seen[name]) & private.keys():
+            for spelling in _spellings(seen[name]) & private.keys():
                 if (may_be_any and not _is_common(spelling)) or any(
                     may_be_copy(name, other) or may_be_copy(other, name) for other in private[spelling]
                 ):
                     found.add(name)
-        return found
+        # A rule has copied from the newest reading of a batch, and the others have such values under the same names.
+        return found | {f"{at}.{name}" for at, one in self._elements().items() for name in found & one.keys()}
 
 
 def _aliases(attributes: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -159,7 +160,7 @@ def _aliases(attributes: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield from ((name, short), (short, name))  # SenML joins the base name and the name
 
 
-def spellings(value: Any) -> set[Any]:
+def _spellings(value: Any) -> set[Any]:
     """Return a value, and the numbers that a payload rule could convert it to."""
     if type(value) is bool:
         return {(value,)}  # which is not 0 or 1

@@ -89,12 +89,20 @@ def is_lines(value: Any) -> bool:
     return type(value) is str and (looks_like_lines(value) or looks_like_measures(value))
 
 
-def masked(text: str, private_values: Iterable[Any]) -> str:
-    """Replace each level of a topic or client id that contains one of the values, ignoring case."""
-    values = (str(value) for value in private_values if type(value) in (str, int, float))
-    parts = {part for value in values for part in value.casefold().split("/") if part}
+class Mask:
+    """Replaces each level of a topic or client id that contains one of the values, ignoring case."""
 
-    def is_private(level: str) -> bool:
-        return level in parts or any(part in level for part in parts if len(part) >= PART_CHARACTERS)
+    def __init__(self, private_values: Iterable[Any]) -> None:
+        values = (str(value) for value in private_values if type(value) in (str, int, float))
+        self._parts = {part for value in values for part in value.casefold().split("/") if part}
+        self._long = [part for part in self._parts if len(part) >= PART_CHARACTERS]
 
-    return "/".join(MASK if is_private(level.casefold()) else level for level in text.split("/")) if parts else text
+    def __call__(self, text: str) -> str:
+        folded = text.casefold()
+        found = [part for part in self._long if part in folded]
+        if not found and self._parts.isdisjoint(folded.split("/")):
+            return text
+        levels = zip(text.split("/"), folded.split("/"), strict=True)
+        return "/".join(
+            MASK if one in self._parts or any(part in one for part in found) else level for level, one in levels
+        )

@@ -20,10 +20,11 @@ from cluster.messages import Definition
 from cluster.mqtt.publishing import retained_key
 from cluster.payloads.mapping import ValueMapping
 from cluster.payloads.reader import PayloadReader
+from cluster.payloads.text import number_if_obvious
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
-from cluster.uplink.privacy.copies import TOPIC, Account, is_named_by_data, spellings, with_copies
+from cluster.uplink.privacy.copies import TOPIC, Account, is_named_by_data, with_copies
 from cluster.uplink.privacy.names import CACHED_PATHS, Names, nested_views, paths_of
-from cluster.uplink.privacy.payloads import checked_content, is_json_document, is_lines, masked
+from cluster.uplink.privacy.payloads import Mask, checked_content, is_json_document, is_lines
 from cluster.uplink.privacy.results import NOT_COMPUTED, Computed, Hiding, computed_of, refusal_of
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
 from cluster.uplink.reading import Leaves, Reading, Withheld
@@ -187,7 +188,7 @@ class Privacy:
         secret = (removed | coarsened) & account.seen.keys()
         secret |= account.copies(secret) - computed.names
         try:
-            attributes, private = self._changed_attributes(raw, account.seen, secret, computed)
+            attributes, masked = self._changed_attributes(raw, account.seen, secret, computed)
         except UndecidedError:
             return Withheld("coarsen")
         # A private value may also be in the part of a payload that has given no attributes.
@@ -210,7 +211,7 @@ class Privacy:
             reading.key = retained_key(attributes[TOPIC])
         elif reading.key and self._hides_values and not computed.names:
             reading.key = self._hashed(reading.key)
-        if self._hides_publisher or masked(reading.publisher, private) != reading.publisher:
+        if self._hides_publisher or masked(reading.publisher) != reading.publisher:
             reading.publisher, reading.instance, reading.sequence = "", 0, 0
         reading.attributes, reading.content = attributes, content
         if not self._interval_s:
@@ -221,8 +222,8 @@ class Privacy:
 
     def _changed_attributes(
         self, raw: Mapping[str, Any], seen: Mapping[str, Any], secret: set[str], computed: Computed
-    ) -> tuple[dict[str, Any], list[Any]]:
-        """Return the attributes that leave, and the raw values that the rules hide. Raises UndecidedError.
+    ) -> tuple[dict[str, Any], Mask]:
+        """Return the attributes that leave, and the mask for the values that do not. Raises UndecidedError.
 
         Args:
             secret: The names in `seen` whose values leave coarsened or not at all.
@@ -241,18 +242,18 @@ class Privacy:
                 attributes = {
                     name: one
                     for name, one in attributes.items()
-                    if name in coarsened or not exact or exact.isdisjoint(spellings(one))
+                    if name in coarsened or number_if_obvious(one) not in exact
                 }
             attributes |= coarsened
         left = attributes | self.settings.set
-        private = [seen[name] for name in secret if left.get(name) != seen[name]]
+        masked = Mask(seen[name] for name in secret if left.get(name) != seen[name])
         levels = f"/{raw.get(TOPIC, '')}/"
-        for name, value in attributes.items() if private else ():
+        for name, value in attributes.items() if secret else ():
             if type(value) is str and name in computed.keys:
-                left[name] = ", ".join(masked(part, private) for part in value.split(", "))
+                left[name] = ", ".join(map(masked, value.split(", ")))
             elif type(value) is str and f"/{value}/" in levels:  # the topic, its captured levels, and their copies
-                left[name] = masked(value, private)
-        return left | self.settings.set, private
+                left[name] = masked(value)
+        return left | self.settings.set, masked
 
     def _is_removed(self, path: str) -> bool:
         return path in self._without or f".{path}".endswith(self._set_suffixes) or path.startswith(HIDDEN)

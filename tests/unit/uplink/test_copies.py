@@ -65,9 +65,10 @@ def test_a_copy_does_not_leave(payload, rule, rules, split, way):
             assert private not in repr(outcome)
 
 
-def test_each_reading_of_a_batch_loses_its_own_copy():
+@pytest.mark.parametrize("knows_rules", [False, True])
+def test_each_reading_of_a_batch_loses_its_own_copy(knows_rules):
     batch = [{"latitude": LAT, "longitude": LON, "t": 1}, {"latitude": 41.123456, "longitude": 2.123456, "t": 2}]
-    (left,) = outcomes(batch, POSITION, {"coarsen": [PLACE]})
+    (left,) = outcomes(batch, POSITION, {"coarsen": [PLACE]}, knows_rules=knows_rules)
     assert left.reading.attributes.keys() == {"lat", "lon", "t", "0.t", "1.t", "topic"}
 
 
