@@ -42,6 +42,7 @@ SIMULATORS = (
     Simulator("tests.sim.sources", 600, 300),
     Simulator("tests.properties.test_durable_world", 300, 150),
     Simulator("tests.properties.test_durable_world --shared", 300, 150),
+    Simulator("tests.properties.leaks", 40, 20),
     Simulator("tests.differential", 600, 300),
 )
 

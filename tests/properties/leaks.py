@@ -1,0 +1,453 @@
+"""Sends marked readings into a site by every way in, and searches the bytes of every way out for the marks.
+
+    acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link or a gateway
+             -> site -> bolt:  SDK, MQTT, HTTP, NGSI, a sink, a link      must lack everything of acme's
+                     -> city:  the uplink, a link with privacy rules      must lack the private values
+
+A seed chooses the roles, the privacy rules, the payload rules, what is retained, and the order. Every message has a
+tag, which must reach the city unless the rules withhold the message, so that a site which sends nothing fails too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import random
+import struct
+import tempfile
+from base64 import b64encode
+from collections import defaultdict
+from datetime import UTC, datetime
+from pathlib import Path
+from unittest.mock import patch
+
+import aiohttp
+import cbor2
+import click
+import msgpack
+import yaml
+
+from actors.links.running import LinkSettings, running_link
+from actors.uplink.connection import Dialer
+from actors.uplink.gateway import running_gateway
+from actors.web.site import Site
+from cluster import connect
+from cluster.client.address import parse_url
+from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.errors import KittiwakeError
+from cluster.links.directions import LinkOptions
+from cluster.mqtt.packets import Will
+from cluster.uplink import destination
+from cluster.uplink.reading import NoPrivacyRules
+from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
+from tests.edge_broker import edge_broker
+from tests.http.site import ServedApi, login, set_users
+from tests.ngsi.serving import ngsi_api
+from tests.unit.actors.edge.test_site import edge, write
+from tests.unit.actors.sinks.harness import Receiver, running
+from tests.unit.links.test_mqtt import publish
+from tests.unit.mqtt.device import Device
+from tests.waiting import PATIENCE_S, until
+from tests.web.browser import served
+
+NAME, POWER, LAT, LON, WITHHELD = "Zyxwanabel", 2349.171875, 40.417234, -3.703712, "withheldmark"
+PRIVATE = (NAME, POWER, LAT, LON, WITHHELD)
+TAG = "acmetag"
+"""The start of every tag, and so the mark of acme's data that are not private."""
+HIGHEST = 7_777_700
+"""A number that every condition reports."""
+
+OWN = {"t": 35, "name": NAME, "power": POWER, "lat": LAT, "lon": LON}
+LISTED = {"t": 35, "m": [{"name": name, "value": value} for name, value in OWN.items()]}
+MAPPED = {"t": 35, "who": NAME, "power": POWER, "latitude": LAT, "longitude": LON}
+DOCUMENTS = {"flat": OWN, "nested": {"t": 35, "a": {"b": OWN}}, "patient": {"t": WITHHELD, "patient": {"id": 7}}}
+"""The readings that need no payload rule."""
+PAYLOADS = {
+    **DOCUMENTS,
+    "listed": LISTED,
+    "batch": [OWN, LISTED, OWN],
+    "mapped/one": MAPPED,
+    "mapped/batch": [MAPPED, MAPPED | {"who": "Eva", "latitude": 41.5, "longitude": 2.5}],
+    "rooted": {"owner": NAME, "gps": {"latitude": LAT, "longitude": LON}, "data": [{"t": 35}, {"t": 36}]},
+    "airrohr": {"sensordatavalues": [{"value_type": f"GPS_{one}", "value": str(OWN[one])} for one in ("lat", "lon")]},
+    f"people/{NAME}": 35,
+    f"people/{NAME}/json": {"t": 35},
+    f"rooms/{NAME}-phone": OWN,
+    "home/power": POWER,
+    "cbor": cbor2.dumps(LISTED),
+    "msgpack": msgpack.packb([OWN, OWN]),
+    "damaged": f"{{t: 35, 'name': '{NAME}', h: nan, power: {POWER},}}".encode(),
+    "senml": [{"bn": "mains", "n": "power", "v": POWER, "t": -1}, {"n": "name", "vs": NAME}, {"n": "t", "v": 35}],
+    "influx/short": f"power,name={NAME} value={POWER},t=35".encode(),
+    "line": f"air,name={NAME} t=35".encode(),
+    "influx/long": f'power,id=a value={POWER},t=35,note="{"x" * 256}"\npower,id=a value={POWER}'.encode(),
+    "ultralight": f"t|35|name|{NAME}#power|{POWER}".encode(),
+    "patient/long": {"t": WITHHELD, "patient": "x" * 70_000},
+    "patient/batch": [{"t": WITHHELD, "patient": 7}, {"t": 35}],
+    "patient/image": b"\xff\xd8\xff\xe0\x00\x10\x80\x81" + WITHHELD.encode(),
+}
+"""The payloads by the start of their topic. Those that start with `patient` must stay on the site."""
+CONDITIONS = (
+    "when t > 30 per topic",
+    "when value > 30 per topic",
+    "when t > 30 per station",
+    "when t > 30 per publisher(), topic",
+    "when t > 30 per all",
+    *(f"show {shown} within 100 readings" for shown in ("max(value)", "max(watts)", "max(latitude)", "max(t)")),
+    *(f"show max({name}) within 100 readings per topic" for name in ("t", "value")),
+)
+BOLT_RECEIVES = ('customer == "bolt"', 'customer == "{user}"', 'customer != "acme"', 'customer in ("bolt", "core")')
+
+
+class Leak(AssertionError):
+    """A mark has been found where it must not be."""
+
+
+def encodings(mark):
+    """Yield a value as text and as a binary number, plain and in base64 at each alignment."""
+    for plain in (str(mark).encode(), *([struct.pack(">d", mark)] if type(mark) is float else [])):
+        yield plain
+        yield from (b64encode(plain[at:][: (len(plain) - at) // 3 * 3]) for at in range(3))
+
+
+def payload_rules(rng):
+    copies = {"name": "who", "station": "who", "watts": "power", "lat": "latitude", "lon": "longitude"}
+    rules = [
+        {"topic": "mapped/#", "attributes": copies},
+        {"topic": "rooted/#", "root": "data"},
+        {"topic": "airrohr/#", "preset": "sensor.community"},
+        {"topic": "people/{name}/#", "attributes": {"station": "name", "path": "topic"}},
+        {"topic": "rooms/{room}/#"},
+        *({"topic": f"{start}/#"} for start in ("batch", "msgpack", "senml", "influx", "ultralight", "patient")),
+    ]
+    return [rule | {"split": rng.random() < 0.5} for rule in rules]
+
+
+def privacy_rules(rng):
+    rules = {"without": ["name", "device"], "coarsen": [], "set": rng.choice([{}, {"house": 7}])}
+    for names, coarsening in (
+        (["power"], {"number": "power", "step": 100}),
+        (["lat", "lon"], {"place": ["lat", "lon"], "metres": 1000}),
+    ):
+        key, added = rng.choice([("without", names), ("coarsen", [coarsening])])
+        rules[key] += added
+    return rules | {"never": "exists patient", "raw": rng.choice(["none", 'topic starts_with "flat/"'])}
+
+
+class World:
+    """One seed's site, with the bytes that each way out has carried in `received`, by receiver and way."""
+
+    def __init__(self, folder, seed, stack):
+        self.folder, self.rng, self.stack, self.enter = folder, random.Random(seed), stack, stack.enter_async_context
+        self.received = defaultdict(bytearray)
+        self.expected = defaultdict(list)
+        """The tags that must reach the city, by way in."""
+        self.seed, self.count = seed, 0
+
+    def account(self, user, url):
+        (path := self.folder / f"{user}.secret").write_text(f"{user}-secret")
+        return BrokerSettings(url, user, str(path))
+
+    async def tap(self, key, port, *, is_request=False):
+        """Return a port that forwards to another, and records the responses, or else the requests."""
+        tasks = []
+
+        async def end():
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+        async def copy(reader, writer, record):
+            with contextlib.closing(writer), contextlib.suppress(OSError):
+                while data := await reader.read(1 << 16):
+                    record += data
+                    writer.write(data)
+
+        async def accept(reader, writer):
+            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
+            records = [self.received[key], bytearray()]
+            tasks.append(asyncio.create_task(copy(reader, far_writer, records.pop(not is_request))))
+            tasks.append(asyncio.create_task(copy(far_reader, writer, records.pop())))
+
+        self.stack.push_async_callback(end)
+        server = await self.enter(await asyncio.start_server(accept, "127.0.0.1", 0))
+        return server.sockets[0].getsockname()[1]
+
+    async def tapped_url(self, key, broker, **options):
+        return f"kittiwake://127.0.0.1:{await self.tap(key, parse_url(broker.url)[0][1], **options)}"
+
+    async def start(self):
+        rng, folder, enter = self.rng, self.folder, self.enter
+        (folder / "data").mkdir()
+        acme = {"publish": "all", "carry": True} | rng.choice([{}, {"set": {"customer": "acme"}}])
+        bolt = {"receive": rng.choice(BOLT_RECEIVES), "publish": 'customer == "bolt"', "past": "1d"}
+        set_users(folder / "data", {"acme": acme, "bolt": bolt, "root": {"publish": "all", "receive": "all"}})
+        self.city, self.hook = await enter(edge_broker(folder / "city")), await enter(Receiver(self._notified))
+        self.mqtt, rules = {"payloads": payload_rules(rng)}, privacy_rules(rng)
+        self.conditions = {f"c{n}": f"true then {one}" for n, one in enumerate(CONDITIONS)}
+        webhook = {"url": f"{self.hook.url}/sink", "payload": True}
+        sink = {"filter": "true", "user": "bolt", "password_file": self.account("bolt", "").password_file}
+        path = write(
+            folder,
+            upstream=await self.tapped_url(("city", "uplink"), self.city, is_request=True),
+            outbox={"send": "all"},
+            privacy=rules | {"results": list(self.conditions)},
+            conditions=self.conditions,
+            mqtt=self.mqtt | {"port": 0},
+            metrics={"enabled": False},
+            web={"api": True},
+            output={"path": "output", "all": True, "payloads": True},
+            sinks={"bolt": sink | {"webhook": webhook}},
+        )
+        self.began, site = datetime.now(UTC), await enter(edge(path))
+        async with asyncio.timeout(PATIENCE_S):
+            while any(one["state"] == "starting" for one in await site.admin.conditions()):
+                await asyncio.sleep(0.005)
+        url = await enter(served(Site(site.config, lambda **given: connect(site.url, **given), admin=site.admin)))
+        self.site, self.api = site, ServedApi(site, url, await enter(aiohttp.ClientSession(url)))
+        self.ngsi = await enter(ngsi_api(site.config))
+        (folder / "rules.yaml").write_text(yaml.safe_dump({"privacy": rules}))
+        payloads = rng.choice([None, payload_reader(site.config)])
+        source = self.account("root", site.url)
+        await self._link("city", source, self.city, rules=folder / "rules.yaml", payloads=payloads)
+
+    def _notified(self, request):
+        if (way := request.target.rpartition("/")[2]) != "root":
+            self.received["bolt", way] += repr(request.headers).encode() + request.body
+        return 200
+
+    async def _link(self, name, source, there, **settings):
+        """Link to an account, or through a tap to a broker."""
+        if type(there) is not BrokerSettings:
+            there = BrokerSettings(await self.tapped_url((name, "link"), there, is_request=True))
+        options = LinkOptions(sends_all=True)
+        given = LinkSettings(source, there, options, name=name, directory=self.folder / f"link-{name}", **settings)
+        await (await self.enter(running_link(given, print))).subscribed()
+
+    # Ways out to the other tenant -----------------------------------------------------------------------------------
+
+    async def _bolt(self, way, **options):
+        url = await self.tapped_url(("bolt", way), self.site)
+        return await self.enter(connect(url, user="bolt", password="bolt-secret", **options))
+
+    async def _mqtt(self, way):
+        port = await self.tap(("bolt", way), self.site.mqtt_port)
+        device = await Device().connect(port, way, username="bolt", password=b"bolt-secret")
+        await device.subscribe("#", "$SYS/#", "$kittiwake/clients/#")
+
+    async def _get(self, way, url, **parameters):
+        """Record a response, whatever its status, while it lasts."""
+        record, response = (
+            self.received["bolt", way],
+            await self.enter(self.ngsi.session.get(url, params=parameters, headers=login("bolt"))),
+        )
+
+        async def read():
+            with contextlib.suppress(aiohttp.ClientError):
+                async for data in response.content.iter_any():
+                    record.extend(data)
+
+        record.extend(repr(response.raw_headers).encode())
+        return asyncio.create_task(read())
+
+    async def listen(self):
+        for way, text in {
+            "sdk": "true",
+            "rule": "true then when t > 30 per topic",
+            "shared rule": "true then when t > 30 per topic shared",
+        }.items():
+            await (await self._bolt(way)).subscribe(text)
+        await (await self._bolt("durable", client_id="bolt/durable", durable=True)).subscribe("true")
+        await self._mqtt("mqtt")
+        self.stack.callback((await self._get("events", f"{self.api.url}/v1/events", filter="true")).cancel)
+        # The server keeps previous values only if all who ask for them may read them, so bolt does not always ask.
+        for user, way, asks in (("bolt", "ngsi", self.seed % 2), ("root", "root", True)):
+            notification = {"attrsFormat": "normalized", "metadata": ["previousValue"] if asks else []}
+            await self.ngsi.subscribe(f"{self.hook.url}/{way}", headers=login(user), notification=notification)
+        near = {"georel": "near;maxDistance:1000", "geometry": "point", "coords": "40.5,-3.5"}
+        await self.ngsi.subscribe(f"{self.hook.url}/ngsi", {"expression": near}, headers=login("bolt"))
+        await self.enter(running(self.site, "bolt"))
+        own = await self.enter(edge_broker(self.folder / "bolt"))
+        await self._link("bolt", self.account("bolt", self.site.url), own)
+
+    async def ask(self):
+        """Use the ways out that report the past or a state, and provoke errors about acme's data."""
+        await (await (await self._bolt("retained")).subscribe("true", initial="valid")).caught_up()
+        await (await self._bolt("replay")).subscribe("true", since=self.began)
+        await self._mqtt("mqtt retained")
+        client = await self._bolt("errors")
+        for request in (
+            client.sources().list,
+            client.conditions,
+            (await client.subscribe("nothing > 1")).fit,
+            lambda: client.subscribe("exists `ngsi.change`"),
+            lambda: client.publish({"customer": "bolt"}, valid_for="1h", key="shared"),
+            lambda: client.unpublish(key="shared"),
+            lambda: client.publish({"customer": "acme"}),
+        ):
+            with contextlib.suppress(KittiwakeError):
+                await request()
+        for parameters in ({}, {"since": "1h", "per": "topic", "partial": "true"}):
+            await (await self._get("latest", f"{self.api.url}/v1/latest", filter="true", **parameters))
+        for path in ("entities", "types", "subscriptions", "entities/Shared", "entities?georel=near;maxDistance:1"):
+            geometry = {"geometry": "point", "coords": "40.5,-3.5"} if "?" in path else {}
+            await (await self._get("ngsi queries", f"{self.ngsi.url}/v2/{path}", **geometry))
+
+    # Ways in --------------------------------------------------------------------------------------------------------
+
+    def tag(self, way, kind=""):
+        self.count += 1
+        tag = f"{TAG}{self.count}."
+        self.expected[way] += [] if kind.startswith("patient") else [(tag, kind)]
+        return tag
+
+    def messages(self, way):
+        """Yield the topic and payload of every kind of message, and whether to retain it."""
+        for kind in self.rng.sample(list(PAYLOADS), len(PAYLOADS)):
+            payload = PAYLOADS[kind] if type(PAYLOADS[kind]) is bytes else json.dumps(PAYLOADS[kind]).encode()
+            yield f"{kind}/{self.tag(way, kind)}", payload, self.rng.random() < 0.5
+
+    async def send(self):
+        ways = [self._by_sdk, self._by_mqtt, self._by_wills, self._by_http, self._by_ngsi, self._by_forwarding]
+        self.root = await self.enter(self.api.connect("root"))
+        await self.root.subscribe("true")
+        for way in self.rng.sample(ways, len(ways)):
+            await way()
+
+    async def _by_sdk(self):
+        client = await self.enter(self.api.connect("acme", client_id=f"acme/{NAME}"))
+        await client.advertise({"site": TAG}, t=float)
+        for kind, one in DOCUMENTS.items():
+            key = "shared" if kind == "flat" else NAME
+            await client.publish(one | {"tag": self.tag("sdk", kind)}, valid_for="1h", key=key)
+
+    async def _publish_all(self, way, port, **account):
+        device = await Device().connect(port, f"{TAG}-device", **account)
+        for topic, payload, retain in self.messages(way):
+            await publish(device, topic, payload, retain, user_property=(("owner", NAME),), response_topic=NAME)
+
+    async def _by_mqtt(self):
+        await self._publish_all("mqtt", self.site.mqtt_port, username="acme", password=b"acme-secret")
+
+    async def _by_wills(self):
+        for n, (topic, payload, retain) in enumerate(self.messages("will")):
+            will = Will(topic, payload if len(payload) < 1 << 16 else b"{}", 1, retain)
+            account = {"username": "acme", "password": b"acme-secret"}
+            (await Device().connect(self.site.mqtt_port, f"{TAG}-{n}", will=will, **account)).drop()
+
+    async def _by_http(self):
+        for topic, payload, retain in self.messages("http topic"):
+            await self.api.post(f"topics/{topic}", payload, user="acme", params={"retain": json.dumps(retain)})
+        for kind, one in (DOCUMENTS | {"listed": LISTED}).items():
+            await self.api.post("publish", one | {"tag": self.tag("http", kind)}, user="acme")
+        decoded = {"t": 35, "power": POWER, "latitude": LAT, "longitude": LON}
+        ids = {"device_id": NAME, "application_ids": {"application_id": self.tag("things stack")}}
+        event = {"end_device_ids": ids, "uplink_message": {"decoded_payload": decoded}}
+        await self.api.post("things-stack", event, user="acme")
+        info = {"devEui": NAME, "applicationId": self.tag("chirpstack")}
+        await self.api.post("chirpstack?event=up", {"deviceInfo": info, "object": decoded}, user="acme")
+
+    async def _by_ngsi(self):
+        for kind, one in DOCUMENTS.items():
+            await self.ngsi.upsert(self.tag("ngsi", kind), headers=login("acme"), **one)
+        area = {"type": "geo:polygon", "value": ["40,-4", "40,-3", "41,-3", "40,-4"]}
+        await self.ngsi.ok("POST /v2/entities", {"id": self.tag("ngsi"), "type": TAG, "l": area}, **login("acme"))
+        await self.ngsi.upsert("Shared", headers=login("acme"), cargo=TAG)
+        for values in ({"customer": "acme", "cargo": TAG, "name": NAME}, {"customer": "bolt", "cargo": 1, "name": 1}):
+            await self.ngsi.upsert("Moved", headers=login("root"), **values)
+
+    async def _by_forwarding(self):
+        field = await self.enter(edge_broker(self.folder / "field", mqtt=self.mqtt))
+        there = self.account("acme", self.site.url)
+        if self.rng.random() < 0.5:
+            await self._link("field", BrokerSettings(field.url), there)
+        else:
+            gateway = running_gateway(
+                name="field",
+                directory=self.folder / "field",
+                upstream=there,
+                outbox=OutboxSettings(send="all"),
+                down=DownSettings(()),
+                prefix="",
+                home=Dialer.to(BrokerSettings(field.url)),
+                privacy=NoPrivacyRules(),
+            )
+            await (await self.enter(gateway)).up.subscribed()
+        await self._publish_all("forwarded", field.mqtt_port)
+
+    # The check ------------------------------------------------------------------------------------------------------
+
+    async def arrived(self, keys, marks):
+        """Wait until these ways out have carried these marks, each given with what it stands for."""
+
+        def missing():
+            return [(*key, *one) for key in keys for one in marks if one[0].encode() not in self.received[key]]
+
+        try:
+            await until(lambda: not missing())
+        except TimeoutError:
+            raise AssertionError(f"these have not arrived: {missing()}") from None
+
+    async def drain(self):
+        """Wait until every way out has carried everything that it is going to carry."""
+        for way, tags in self.expected.items():
+            links = [] if way in ("ngsi", "forwarded") else [("city", "link")]  # see docs/reference/links.md
+            await self.arrived([("city", "uplink"), *links], [(tag, way, kind) for tag, kind in tags])
+        results = await self.root.subscribe("exists condition")
+        last = dict.fromkeys(("t", "value", "watts", "latitude"), HIGHEST) | {"topic": "last", "station": "last"}
+        await self.root.publish(last | {"t": 0, "value": 0})
+        await self.root.publish(last)
+        waiting = set(self.conditions)
+        async with asyncio.timeout(PATIENCE_S):
+            while waiting:
+                if HIGHEST in (attributes := (await anext(results)).attributes).values():
+                    waiting.discard(attributes["condition"])
+        await self.ask()
+        await self.ngsi.upsert("TheEnd", headers=login("root"), customer="bolt")
+        await self.root.publish({"customer": "bolt", "topic": "TheEnd", "t": 35})
+        asked = ("errors", "latest", "ngsi queries")
+        keys = {*self.received, ("bolt", "sink"), ("bolt", "ngsi")}
+        await self.arrived([key for key in keys if key[1] not in asked], [("TheEnd",)])
+
+    def check(self):
+        for (receiver, way), data in self.received.items():
+            for mark in PRIVATE if receiver == "city" else (*PRIVATE, TAG):
+                for at in [data.find(one) for one in encodings(mark) if one in data]:
+                    raise Leak(f"{receiver} has received {mark} by {way}: {bytes(data[max(at - 300, 0) : at + 200])}")
+
+
+async def run(folder, seed):
+    """Run one seed. Raises Leak, or another AssertionError if data that may leave have not arrived."""
+    with patch.object(destination, "Compressor", lambda: None):  # so that the bytes can be searched
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(Device.close_all)
+            world = World(folder, seed, stack)
+            await world.start()
+            await world.listen()
+            await world.send()
+            await world.drain()
+            world.check()
+
+
+@click.command()
+@click.option("--seeds", default=20, help="How many.")
+@click.option("--first", default=100, help="The first one.")
+def main(seeds, first):
+    """Run seeds, and list those that fail."""
+    failed = 0
+    logging.disable(logging.WARNING)  # the brokers warn of the odd payloads
+    for seed in range(first, first + seeds):
+        with tempfile.TemporaryDirectory() as folder:
+            try:
+                asyncio.run(run(Path(folder), seed))
+            except AssertionError as error:
+                failed += 1
+                click.echo(f"seed {seed}: {error}")
+    click.echo(f"{failed} of {seeds} seeds failed")
+    raise SystemExit(bool(failed))
+
+
+if __name__ == "__main__":
+    main()

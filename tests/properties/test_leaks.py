@@ -1,0 +1,42 @@
+"""No way out of a site carries another tenant's data or a private value, and the search finds planted leaks."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from cluster.connection_point.rules.conditions import audience
+from cluster.payloads.reader import PayloadReader
+from cluster.uplink.privacy import copies, results, rules
+from cluster.uplink.privacy.names import Names
+from tests.properties.leaks import Leak, run
+
+describe, slow = PayloadReader.describe, pytest.mark.slow
+NO_COPIES = (copies.Account, "copies", lambda *_: set())
+MUTANTS = {
+    "a list of names and values": [NO_COPIES, (copies, "_aliases", lambda _: ())],
+    "the copies of payload rules": [NO_COPIES, (rules, "with_copies", lambda *_: Names(()))],
+    "the text of a short line": [(rules, "is_lines", lambda _: False)],
+    "skipped values": [
+        (PayloadReader, "describe", lambda *given: [one._replace(skips=[]) for one in describe(*given)])
+    ],
+    "the key of a result": [(rules, "computed_of", lambda *given: results.computed_of(*given)._replace(keys=()))],
+    "the reports of conditions": [(rules, "refusal_of", lambda *_: "")],
+    "the payload": [(rules, "checked_content", lambda content, *_: content)],
+    "previous values of an entity": [(audience, "CHANGE_ATTRIBUTES", frozenset())],
+}
+QUICK = "a list of names and values"
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=slow) for seed in range(1, 6))])
+def test_nothing_leaks(tmp_path, seed):
+    asyncio.run(run(tmp_path, seed))
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=() if name == QUICK else slow) for name in MUTANTS])
+def test_a_leak_is_found(tmp_path, monkeypatch, name):
+    for change in MUTANTS[name]:
+        monkeypatch.setattr(*change)
+    with pytest.raises(Leak):
+        asyncio.run(run(tmp_path, 0))
