@@ -158,7 +158,9 @@ class PeerMessages:
                 parts.condition_requests.answered(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
-                parts.durable_sessions.expire(is_urgent=True)  # the next list may have the removed name again
+                parts.durable_sessions.end_orphans(
+                    parts.resident_sessions
+                )  # the next list may have the removed name again
             case Reload():
                 self._reload(message)
             case ReferralQuotas():

@@ -49,7 +49,7 @@ class DefinitionList:
         if wanted.of:
             check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
         if permission.identity:
-            self._stored.definers[permission.user] = permission.identity
+            self._stored.definers.setdefault(permission.user, permission.identity)
         self._begin(wanted)
 
     def remove(self, asked: Definition) -> list[Definition]:
@@ -124,7 +124,8 @@ class DefinitionList:
             if is_unknown or (users is not None and users.has_removed(one.user, identity)):
                 self.discard(one.name)
                 continue
-            self._stored.definers[one.user] = (permission and permission.identity) or identity
+            if identity := identity or ("" if permission is None else permission.identity):
+                self._stored.definers[one.user] = identity
             if permission is None or not permission.may_define(one.name) or permission.receives == "none":
                 if one.state != "paused":
                     self._begin(one, "paused", f"user {one.user!r} is disabled, or its role does not allow this")

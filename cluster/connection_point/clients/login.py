@@ -158,7 +158,8 @@ class Login:
                 raise Refusal("durable", f"max_deliver is {hello.max_deliver}")
             if self._client_departure.session_sender.settled:
                 raise Refusal("unavailable", "the durable sessions of this connection point are about to move")
-            self._durable_sessions.end_inherited(hello.client_id)
+            if (resident := self._resident_sessions.find(hello.client_id)) is not None:
+                self._durable_sessions.end_orphans([resident])
             if self._resident_sessions.find(hello.client_id) is None:
                 # Another connection point may store the session.
                 connection.asked = hello

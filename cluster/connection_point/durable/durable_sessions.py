@@ -9,6 +9,7 @@ acknowledgement for an earlier connection is not mistaken for one of the current
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 from cluster.connection_point.clients.sessions import Sessions
@@ -199,13 +200,13 @@ class DurableSessions:
         self._out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
         self._client_departure.ended(session)
 
-    def end_inherited(self, client_id: str) -> None:
-        """End the session with this client id if it is a removed user's, and `expire` has not come to it yet."""
-        durable = self._resident_sessions.find(client_id)
-        if durable is None or not durable.is_known_here or durable.frozen_to is not None:
-            return
-        if durable.has_lost_owner(self._gate):
-            self.end(self._table.sessions[durable.number])
+    def end_orphans(self, sessions: Iterable[DurableSession]) -> None:
+        """End those of the sessions whose user was removed, before a new user with the same name can resume them."""
+        for durable in list(sessions) if self._membership.view is not None else ():
+            if durable.is_known_here and durable.frozen_to is None and durable.has_lost_owner(self._gate):
+                session = self._table.sessions[durable.number]
+                if session.connection is None:
+                    self.end(session)
 
     def discard(self, session: Session) -> None:
         """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""
@@ -302,11 +303,11 @@ class DurableSessions:
             # A waiting write stalls these clients' windows, so they must not be disconnected as slow consumers.
             for durable in self._resident_sessions:
                 self._table.sessions[durable.number].stalled_ms = None
-        self.expire()
+        self._expire()
 
-    def expire(self, *, is_urgent: bool = False) -> None:
+    def _expire(self) -> None:
         """End the sessions that have been disconnected for too long, and those whose user was removed."""
         if self._membership.view is None:
             return  # nothing can be sent to the matchers yet
-        for durable in self._resident_sessions.expired(self._clock.now_ms, self._gate, is_urgent=is_urgent):
+        for durable in self._resident_sessions.expired(self._clock.now_ms, self._gate):
             self.end(self._table.sessions[durable.number])

@@ -100,13 +100,12 @@ class ResidentSessions:
         for session in self._sessions.values():
             session.expire_marks(now_ms, 1000 * self._config.durable.publisher_away_s)
 
-    def expired(self, now_ms: int, gate: Gate, *, is_urgent: bool = False) -> list[DurableSession]:
+    def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
         """Return the disconnected sessions that have expired or whose user was removed.
 
-        Unless it is urgent, the sessions are checked at most once a second. A restored session's expiry period starts
-        at the first check.
+        The sessions are checked at most once a second. A restored session's expiry period starts at the first check.
         """
-        if now_ms - self._looked_ms < 1000 and not is_urgent:
+        if now_ms - self._looked_ms < 1000:
             return []
         self._looked_ms = now_ms
         out = []

@@ -335,7 +335,7 @@ class DurableSession(SessionQueue):
         self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
     def mark_owned(self, identity: str) -> None:
-        if not self.is_owned or identity not in ("", self.identity):
+        if not self.is_owned or (identity and not self.identity):
             self.is_owned, self.identity = True, identity
             self.save()
 

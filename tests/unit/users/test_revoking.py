@@ -99,7 +99,12 @@ async def state_of(ana):
 
 @pytest.mark.parametrize(
     ("versions", "inherited"),
-    [([{}, {"id": ""}], 0), ([{"id": "b"}], 0), ([{"id": ""}], 1), ([{"id": "a", "disabled": True}, {"id": "a"}], 1)],
+    [
+        ([{}, {"id": ""}], 0),
+        ([{"id": "b"}], 0),
+        ([{"id": ""}, {"id": "a"}], 1),
+        ([{"id": "a", "disabled": True}, {"id": "a"}], 1),
+    ],
 )
 def test_only_the_same_user_gets_the_sessions_and_conditions(versions, inherited):
     async def run():
