@@ -22,6 +22,7 @@ from actors.ngsi.storage import Storage
 from actors.sinks.urls import AllowedUrls
 from actors.storage.ngsi_key import NGSI_KEY
 from actors.web.api.logins import Caller
+from cluster.client.turns import Turn
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.ngsi.changes import Change
@@ -32,6 +33,8 @@ from cluster.ngsi.publication import SUBSCRIPTION, may_read
 from cluster.ngsi.subscription import Subscription, parse_definition
 from cluster.ngsi.syntax import date_at
 from cluster.ngsi.triggers import Trigger, Triggers
+from cluster.quota import share_of
+from cluster.users.document import LISTED
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
 
@@ -52,6 +55,7 @@ class Subscriptions:
         self.allowed = AllowedUrls(config.ngsi.endpoints)
         self.triggers = Triggers()
         self._gate = gate
+        self._users_version = 0
         self._cipher = SubscriptionCipher(key)
         self._queues: dict[str, Queue] = {}
         self._deactivated: list[Trigger] = []
@@ -69,7 +73,7 @@ class Subscriptions:
         await asyncio.gather(*(self.storage.delete(_key(id)) for id in unreadable))
         stored = [one for one in records.values() if one is not None]
         for subscription in sorted(stored, key=lambda one: one.created_us):
-            self.triggers.put(Trigger(subscription))
+            self.triggers.put(Trigger(subscription, is_stored=True))
         self._queues = {name: Queue(name, self) for name in {name for one in stored for name in one.queues}}
         await asyncio.gather(*(queue.open() for queue in self._queues.values()))
 
@@ -78,11 +82,11 @@ class Subscriptions:
 
     def visible(self, permission: Permission, service: str) -> list[Trigger]:
         """Return the subscriptions of a service that the user may see and change, oldest first."""
-        return [one for one in self.triggers.by_id.values() if _is_visible(one.subscription, permission, service)]
+        return [one for one in self.triggers.by_id.values() if self._is_visible(one.subscription, permission, service)]
 
     def get(self, permission: Permission, service: str, id: str) -> Trigger:
         trigger = self.triggers.by_id.get(id)
-        if trigger is None or not _is_visible(trigger.subscription, permission, service):
+        if trigger is None or not self._is_visible(trigger.subscription, permission, service):
             raise NgsiError(f"there is no subscription {id[:64]!r} in this service", "NotFound")
         return trigger
 
@@ -104,7 +108,8 @@ class Subscriptions:
             if most is not None and len(self._owned(permission.user)) >= most:
                 raise NgsiError(f"this user has {most} subscriptions, the role's limit", "NoResourcesAvailable")
             id, now_us = secrets.token_hex(12), self.storage.now_us()
-            await self._put(Subscription(id, service, paths, permission.user, caller.guest, now_us, definition), None)
+            subscription = Subscription(id, service, paths, permission.user, caller.guest, now_us, definition)
+            await self._put(replace(subscription, identity=permission.identity), None)
         return id
 
     async def update(self, permission: Permission, service: str, id: str, body: object) -> None:
@@ -120,11 +125,37 @@ class Subscriptions:
     async def delete(self, permission: Permission, service: str, id: str) -> None:
         """Delete a subscription. Its queued notifications are not sent."""
         async with self._changing:
-            subscription = self.get(permission, service, id).subscription
-            await self.storage.verify()
-            await self.storage.delete(_key(id))
-            self.triggers.remove(id)
-            await self._delete_unused(subscription)
+            await self._delete(self.get(permission, service, id).subscription)
+
+    async def follow_users(self) -> None:
+        """Delete the subscriptions of removed users, if the users have changed."""
+        if (version := self._gate.version) == self._users_version:
+            return
+        async with self._changing:
+            for one in [one.subscription for one in self.triggers.by_id.values() if self._is_orphan(one.subscription)]:
+                await self._delete(one)
+                log.warning("subscription %s is deleted, because its owner %r was removed", one.id, one.owner)
+        self._users_version = version
+
+    async def _delete(self, subscription: Subscription) -> None:
+        await self.storage.verify()
+        await self.storage.delete(_key(subscription.id))
+        self.triggers.remove(subscription.id)
+        await self._delete_unused(subscription)
+
+    def _is_visible(self, subscription: Subscription, permission: Permission, service: str) -> bool:
+        """Users see their own subscriptions. A user who may publish and receive everything sees all."""
+        is_own = subscription.owner == permission.user and not self._is_orphan(subscription)
+        return subscription.service == service and (is_own or _is_operator(permission))
+
+    def _is_orphan(self, subscription: Subscription) -> bool:
+        # Earlier releases stored no identity.
+        identity = subscription.identity or (LISTED if subscription.guest is None else "")
+        return self._gate.has_removed(subscription.owner, identity)
+
+    def _permission_of(self, subscription: Subscription) -> Permission | None:
+        """Return the owner's current permission, and never that of a new user with the same name."""
+        return None if self._is_orphan(subscription) else self._gate.permission(subscription.owner, subscription.guest)
 
     async def _put(self, subscription: Subscription, former: Trigger | None) -> None:
         try:
@@ -132,7 +163,7 @@ class Subscriptions:
         except ConfigError as error:
             raise NgsiError(f"notification URL: {error}; see the setting ngsi.endpoints") from None
         trigger = Trigger(subscription, former)
-        self.triggers.check_capacity(trigger)
+        self.triggers.check_capacity(trigger, self._sharer(subscription))
         await self.storage.verify()
         name = self._queue_for(subscription)
         trigger.subscription = replace(subscription, queues=tuple(dict.fromkeys((name, *subscription.queues))))
@@ -144,6 +175,11 @@ class Subscriptions:
         except NgsiError:
             await self._delete_unused(trigger.subscription)
             raise
+
+    def _sharer(self, subscription: Subscription) -> str:
+        """Return the user whose share a subscription takes. An operator, who can delete any, is not limited to one."""
+        permission = self._permission_of(subscription)
+        return "" if permission is not None and _is_operator(permission) else subscription.owner
 
     def _queue_for(self, subscription: Subscription) -> str:
         """Return the queue for new notifications. A subscription that has a queue to itself keeps it, and its order."""
@@ -159,10 +195,14 @@ class Subscriptions:
         return next(alike, secrets.token_hex(6))
 
     async def _open_queue(self, name: str, subscription: Subscription) -> None:
-        permission = self._gate.permission(subscription.owner, subscription.guest)
+        permission = self._permission_of(subscription)
         most = None if permission is None else permission.limits.durable_sessions
-        if most is not None and len({queue for one in self._owned(subscription.owner) for queue in one.queues}) >= most:
+        held = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
+        if most is not None and held >= most:
             raise NgsiError(f"this user has {most} endpoints, the role's durable_sessions", "NoResourcesAvailable")
+        user = self._sharer(subscription)
+        if user and held >= share_of(user, self.config.durable.sessions, len(self._queues) - held):
+            raise NgsiError(f"this user has {held} endpoints, its share of durable.sessions", "NoResourcesAvailable")
         self._queues[name] = Queue(name, self)
         try:
             await self._queues[name].open()
@@ -180,21 +220,38 @@ class Subscriptions:
     def _owned(self, user: str) -> list[Subscription]:
         return [one.subscription for one in self.triggers.by_id.values() if one.subscription.owner == user]
 
-    def may_receive(self, trigger: Trigger, entity: Entity) -> bool:
-        """Return whether the subscription's owner may read the entity now."""
+    def may_receive(self, trigger: Trigger, entity: Entity, known: dict[str, bool] | None = None) -> bool:
+        """Return whether the subscription's owner may read the entity now. `known` keeps the answers by filter."""
         subscription = trigger.subscription
-        permission = self._gate.permission(subscription.owner, subscription.guest)
+        permission = self._permission_of(subscription)
         if permission is None:
             trigger.statistics.record_failure("the subscription's owner can no longer log in", self.storage.now_us())
-        return permission is not None and may_read(permission, entity)
+            return False
+        known = {} if known is None else known
+        if permission.receives not in known:
+            known[permission.receives] = may_read(permission, entity)
+        return known[permission.receives]
+
+    async def matching(self, change: Change, now_us: int, turn: Turn) -> list[Trigger]:
+        """Return the subscriptions that want the change, and whose owners may read the entity."""
+        found, entity = [], change.entity
+        known: dict[str, bool] = {}
+        for one in self.triggers.candidates(entity):
+            await turn.wait()
+            is_wanted = one.is_armed(now_us) and one.wants(change)
+            if is_wanted and self.may_receive(one, entity, known) and one.matches(entity, now_us):
+                found.append(one)
+        return found
 
     @contextlib.contextmanager
-    def triggered(self, change: Change, before: Entity, now_us: int) -> Iterator[tuple[Change, list[Subscription]]]:
+    def triggered(
+        self, matching: list[Trigger], change: Change, before: Entity, now_us: int
+    ) -> Iterator[tuple[Change, list[Subscription]]]:
         """Provide the change to publish, and the subscriptions that it triggers. They are rearmed if the block fails.
 
         The previous values stay in the change only if a subscription asks for them, and may read the former entity.
         """
-        due = [one for one in self.triggers.due(change, now_us) if self.may_receive(one, change.entity)]
+        due = [one for one in matching if one.is_armed(now_us)]  # another change may have fired them meanwhile
         asking = [one for one in due if "previousValue" in one.subscription.definition.notification.metadata]
         if not asking or not all(self.may_receive(one, before) for one in asking):
             change = replace(change, previous={})
@@ -231,7 +288,5 @@ def _key(id: str) -> str:
     return f"ngsi#subscription#{id}"
 
 
-def _is_visible(subscription: Subscription, permission: Permission, service: str) -> bool:
-    """Users see their own subscriptions. A user who may publish and receive everything sees all."""
-    is_operator = permission.unrestricted_publish and permission.unrestricted_receive
-    return subscription.service == service and (is_operator or subscription.owner == permission.user)
+def _is_operator(permission: Permission) -> bool:
+    return permission.unrestricted_publish and permission.unrestricted_receive

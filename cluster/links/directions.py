@@ -25,15 +25,15 @@ from cluster.links.mqtt_ends import MqttDestination, MqttSource, key_by_topic
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import ViolationError
 from cluster.mqtt.topics import check_topic_filter, filter_of_topics, is_topic, topic_matches, topic_of_client
-from cluster.reading_time import ORIGIN_TIME
 from cluster.uplink.destination import PublishingDestination
 from cluster.uplink.ends import Destination, Source
 from cluster.uplink.forms import Route
 from cluster.uplink.reading import Reading
 from cluster.uplink.source import WANTED, SubscribingSource
-from cluster.users.names import INTERNAL_USER
+from cluster.users.names import INTERNAL_USER, LINK_SOURCE_PREFIX
+from cluster.users.template import form_of
 from cluster.wire import frames
-from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, origin_attributes
+from cluster.wire.origin import ORIGIN_CLUSTER, Origin, link_id, write_origin
 from cluster.wire.results import PUBLISHER_PREFIX
 
 NOT_FORWARDED: Final[Tree] = kind_test(ORIGIN_CLUSTER, "missing")
@@ -175,8 +175,8 @@ class Link:
             return None if _has_left(reading, self.cluster) else reading
 
         def stamp(reading: Reading) -> None:
-            reading.attributes[ORIGIN_CLUSTER] = _claimed_origin(reading) or f"mqtt:{self.name}"
-            reading.attributes.setdefault(ORIGIN_TIME, reading.time_us / 1e6)  # an MQTT message has no earlier time
+            cluster = _claimed_origin(reading) or f"mqtt:{self.name}"
+            write_origin(reading.attributes, Origin(cluster, time=reading.time_us / 1e6))  # MQTT has no earlier time
 
         options = self.options
         topics = options.back_topics if is_back else options.topics
@@ -195,11 +195,10 @@ class Link:
         origin = Origin(self.cluster, time=reading.time_us / 1e6)
         if reading.publisher:
             origin = origin._replace(publisher=reading.publisher, instance=reading.instance, sequence=reading.sequence)
-        for name, value in origin_attributes(origin).items():
-            reading.attributes.setdefault(name, value)
+        write_origin(reading.attributes, origin)
 
     def _source(self, scope: Tree, always: list[Tree]) -> Source:
-        client_id, also = f"/link/to/{self._short_name}", [_text(one) for one in always]
+        client_id, also = f"/{LINK_SOURCE_PREFIX}{self._short_name}", [_text(one) for one in always]
         return _LinkSource(client_id, _text(scope), keeps_all=False, also=also, expires_s=self.options.session_s)
 
     @property
@@ -214,6 +213,19 @@ class Link:
 
 
 class _LinkSource(SubscribingSource):
+    """Also holds the outbox to the user's permission, which the source reports at each login."""
+
+    permitted = None
+
+    def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
+        super()._handle(frame, uptime_us)
+        if isinstance(frame, frames.Welcome):
+            self.permitted = form_of(frame.receives)
+        elif isinstance(frame, frames.Bye) and frame.code in ("login", "expired", "permission"):
+            self.permitted = None
+            if frame.code == "permission":
+                self.closing = ""  # nothing has failed
+
     def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
         """Ask for no retained readings when the interest changes, because they would arrive as live ones again."""
         frame = super()._subscribe_frame(request, number, text, wakes=wakes)

@@ -9,9 +9,9 @@ A user with a `receive` filter gets the results of conditions that run under exa
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -35,15 +35,17 @@ from cluster.users.template import (
     CLIENT,
     NO_ATTRIBUTES,
     NONE,
+    OWN_TOPICS,
     USER,
     Attributes,
     attributes_in,
     filled,
     filled_value,
+    strings_in,
     tree_of,
     unfilled,
 )
-from cluster.wire.origin import PACKED_ORIGIN_CLUSTER
+from cluster.wire.reserved import check_tested, markers_of
 from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, SHARED_ATTRIBUTE
 from cluster.wire.split import READINGS, readings_in
 
@@ -59,6 +61,7 @@ class Permission:
     """A role applied to one user. `user` and `role` are empty in a cluster without users.
 
     Attributes:
+        identity: Distinguishes the user from earlier users of the same name (`User.identity`).
         client: The value of the placeholder `{client}`, or "" if the role does not use the placeholder.
         attributes: The values of the placeholders `{user.NAME}`.
         receives: `all`, `none` or the text of the user's receive filter.
@@ -76,15 +79,22 @@ class Permission:
     """
 
     __slots__ = (
-        *("_given", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
+        *("_given", "_markers", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
-        *("interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
+        *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
     )
 
     def __init__(
-        self, user: str, role: str, given: Role, client: str = "", attributes: Attributes = NO_ATTRIBUTES
+        self,
+        user: str,
+        role: str,
+        given: Role,
+        client: str = "",
+        attributes: Attributes = NO_ATTRIBUTES,
+        identity: str = "",
     ) -> None:
         self.user = user
+        self.identity = identity
         self.client = client
         self.role = role
         self.limits = given.limits
@@ -106,7 +116,9 @@ class Permission:
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
         self.results = ResultGrants(self._receive, self.receives)
         self.unrestricted_receive = self._receive == EVERYWHERE
-        self.unrestricted_publish = publish == EVERYWHERE and not values
+        self.unrestricted_publish = self._rights.is_unrestricted
+        # The cluster's own clients write the reserved names, and without users nothing tells other clients from them.
+        self._markers = () if user in ("", INTERNAL_USER) else markers_of(self._rights.reserved)
 
     @property
     def receive_form(self) -> NormalForm:
@@ -134,7 +146,8 @@ class Permission:
         if self._receive_tree is None:
             raise FilterNotPermittedError("never true: this user receives nothing")
         permitted = self._receive_tree
-        asks_for_results = NAME_ATTRIBUTE in attributes_of(wanted)
+        check_tested(tested := attributes_of(wanted))
+        asks_for_results = NAME_ATTRIBUTE in tested
         if self.defines != NONE and asks_for_results:
             permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self._scope)))
         try:
@@ -208,13 +221,22 @@ class Permission:
         Raises:
             NotPermittedError: The role does not allow the publication.
         """
-        if not self.must_check(payload):
+        if self.unrestricted_publish and not self.must_check(payload):
             return payload
         return self._rights.published(payload, payloads, is_mqtt=is_mqtt)
 
     def must_check(self, publications: bytes) -> bool:
         """Return whether `published` could change or refuse any of these concatenated publications."""
-        return not self.unrestricted_publish or (not self.carries and PACKED_ORIGIN_CLUSTER in publications)
+        if not self.unrestricted_publish:
+            return True
+        for marker in self._markers:  # noqa: SIM110 - this loop is hot, and `any`, `in` and a regex are all slower
+            if publications.find(marker) >= 0:
+                return True
+        return False
+
+    def check_alternatives(self, values: Mapping[str, Any], alternatives: Iterable[Mapping[str, Any]]) -> None:
+        """Raise NotPermittedError unless a publication is also permitted with each set of other values that it has."""
+        self._rights.check_alternatives(values, alternatives)
 
     def replacing_key(self, key: str, *, is_mqtt: bool) -> str:
         """Rewrite the key of a retained publication so that it cannot replace another user's retained message.
@@ -243,7 +265,8 @@ class Permission:
 def permission_in(document: UsersDocument, user: str, role: str, client: str = "") -> Permission:
     """Apply a role of the users file to a user. A user who is not listed in the file has no attributes."""
     entry = document.users.get(user)
-    return Permission(user, role, document.roles[role], client, NO_ATTRIBUTES if entry is None else entry.attributes)
+    attributes, identity = (NO_ATTRIBUTES, "") if entry is None else (entry.attributes, entry.identity)
+    return Permission(user, role, document.roles[role], client, attributes, identity)
 
 
 def attribute_warnings(document: UsersDocument) -> list[str]:
@@ -263,9 +286,15 @@ def attribute_warnings(document: UsersDocument) -> list[str]:
 
 
 def role_warnings(roles: Mapping[str, Role]) -> list[str]:
-    """Return warnings about roles that can see rule results computed from readings that they may not see."""
+    """Return warnings about gateways that can publish on each other's topics, and about too wide grants of results."""
     warnings = []
     for name, role in roles.items():
+        has_own_topics = any(one.startswith(f"{USER}/") for one in strings_in(role.receive))
+        if role.carry and has_own_topics and tree_of(role.publish) == tree_of(ALL) and "topic" not in role.set:
+            warnings.append(
+                f"roles.{name}.publish lets each gateway replace the readings of the others, and command their "
+                f"devices. To restrict it: publish: '{OWN_TOPICS}', and give each gateway its user's name as `prefix`"
+            )
         # Skip condition names that contain the placeholder, because those conditions are each user's own.
         _, form, _ = _of_user(role.receive, USER, CLIENT, unfilled(role.receive))
         granted = [one for one in unrestricted_grants(form) if USER not in one and not attributes_in([one])]

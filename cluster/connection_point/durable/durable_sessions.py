@@ -9,6 +9,7 @@ acknowledgement for an earlier connection is not mistaken for one of the current
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 from cluster.connection_point.clients.sessions import Sessions
@@ -198,6 +199,14 @@ class DurableSessions:
         self.discard(session)
         self._out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
         self._client_departure.ended(session)
+
+    def end_orphans(self, sessions: Iterable[DurableSession]) -> None:
+        """End those of the sessions whose user was removed, before a new user with the same name can resume them."""
+        for durable in list(sessions) if self._membership.view is not None else ():
+            if durable.is_known_here and durable.frozen_to is None and durable.has_lost_owner(self._gate):
+                session = self._table.sessions[durable.number]
+                if session.connection is None:
+                    self.end(session)
 
     def discard(self, session: Session) -> None:
         """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""

@@ -11,7 +11,6 @@ from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.users.gate import Gate
-from cluster.users.names import owner_of
 
 
 class ResidentSessions:
@@ -113,7 +112,7 @@ class ResidentSessions:
         for session in self._sessions.values():
             if session.window or session.frozen_to is not None:
                 continue
-            if session.is_owned and session.is_known_here and not gate.is_known(owner_of(session.client_id)):
+            if session.is_known_here and session.has_lost_owner(gate):
                 out.append(session)
             elif session.detached_ms is None:
                 session.detached_ms = now_ms

@@ -12,7 +12,9 @@ from typing import Any
 
 import msgspec
 
+from cluster.payloads.influx import looks_like_lines
 from cluster.payloads.text import number_of, short_text
+from cluster.payloads.ultralight import looks_like_measures
 from cluster.wire.content import Content
 
 MASK = "_"
@@ -82,17 +84,25 @@ def is_json_document(value: Any) -> bool:
     return True
 
 
-def is_payload_copy(value: Any, payload: bytes) -> bool:
-    """Return whether an attribute repeats a whole InfluxDB or Ultralight payload, as `value` does for short ones."""
-    return type(value) is str and ("=" in value or "|" in value) and value == short_text(payload)
+def is_lines(value: Any) -> bool:
+    """Return whether an attribute is in the InfluxDB or Ultralight syntax, as `value` is for short such payloads."""
+    return type(value) is str and (looks_like_lines(value) or looks_like_measures(value))
 
 
-def masked(text: str, private_values: Iterable[Any]) -> str:
-    """Replace each level of a topic or client id that contains one of the values, ignoring case."""
-    values = (str(value) for value in private_values if type(value) in (str, int, float))
-    parts = {part for value in values for part in value.casefold().split("/") if part}
+class Mask:
+    """Replaces each level of a topic or client id that contains one of the values, ignoring case."""
 
-    def is_private(level: str) -> bool:
-        return level in parts or any(part in level for part in parts if len(part) >= PART_CHARACTERS)
+    def __init__(self, private_values: Iterable[Any]) -> None:
+        values = (str(value) for value in private_values if type(value) in (str, int, float))
+        self._parts = {part for value in values for part in value.casefold().split("/") if part}
+        self._long = [part for part in self._parts if len(part) >= PART_CHARACTERS]
 
-    return "/".join(MASK if is_private(level.casefold()) else level for level in text.split("/")) if parts else text
+    def __call__(self, text: str) -> str:
+        folded = text.casefold()
+        found = [part for part in self._long if part in folded]
+        if not found and self._parts.isdisjoint(folded.split("/")):
+            return text
+        levels = zip(text.split("/"), folded.split("/"), strict=True)
+        return "/".join(
+            MASK if one in self._parts or any(part in one for part in found) else level for level, one in levels
+        )
