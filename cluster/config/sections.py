@@ -102,7 +102,8 @@ class ClientLimits(Settings, frozen=True):
     string_bytes: Maximum length of a string value.
     subscriptions: Maximum open subscriptions per client.
     sources: Maximum announced sources per client. Further sources are always wanted.
-    cluster_sources: Maximum announced sources in the cluster. Further sources are always wanted.
+    cluster_sources: Maximum announced sources in the cluster. Further sources are always wanted. Users who have few
+    sources share a reserve of another quarter.
     """
 
     connections: Positive = 50_000
@@ -227,6 +228,8 @@ class FoldingSettings(Settings, frozen=True):
     shared_lease_s: A shared rule is removed about this long after its last subscription closes.
     reconnect_grace_s: After a restart, `silent` gives devices extra time to reconnect: as long as the broker was down,
     but at most this long.
+    private: The readings that a condition skips, as `NAME: FILTER`. The filter is tested like `privacy.never`, at every
+    depth of a reading. An edge sets this for the conditions in `privacy.results`.
     """
 
     keys: Positive = 10_000
@@ -239,6 +242,7 @@ class FoldingSettings(Settings, frozen=True):
     conditions: Annotated[int, Meta(ge=0, le=1000)] = 500
     shared_lease_s: Positive = 3600
     reconnect_grace_s: Annotated[int, Meta(ge=0, le=86_400)] = 120
+    private: dict[str, str] = {}
 
 
 class ChainedCondition(Settings, frozen=True):

@@ -126,11 +126,11 @@ class OwnSources:
     def _excess(self, session: Session, remote_sources: int, remote_of_user: int) -> str:
         if len(self._by_session.get(session.key, ())) >= self._limits.sources:
             return f"the client has {self._limits.sources:,} sources (client_limits.sources)"
-        if len(self.by_id) + remote_sources >= self._limits.cluster_sources:
-            return f"the cluster has {self._limits.cluster_sources:,} sources (client_limits.cluster_sources)"
-        held = self._user_counts[user := session.permission.user] + remote_of_user
-        if user and held >= share_of(user, self._limits.cluster_sources, len(self.by_id) + remote_sources - held):
-            return f"the user has {held:,} sources, its share of client_limits.cluster_sources"
+        limit, total, user = self._limits.cluster_sources, len(self.by_id) + remote_sources, session.permission.user
+        held = self._user_counts[user] + remote_of_user
+        # A whole fleet may share one user, so one user may reach the limit. The others then share a reserve beyond it.
+        if total >= limit and not (user and held < share_of(user, limit + limit // 4, total - held)):
+            return f"the cluster has {total:,} sources (client_limits.cluster_sources)"
         return ""
 
     def _open(self, session: Session, frame: Advertise, former: OwnSource | None) -> OwnSource:

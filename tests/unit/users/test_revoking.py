@@ -172,7 +172,7 @@ async def test_a_narrowed_role_applies_to_the_outbox_of_a_link(tmp_path):
 
 
 @conversation
-async def test_one_user_cannot_take_all_sources():
+async def test_one_user_can_reach_the_limit_of_sources_without_excluding_the_others():
     config = Config(client_limits=ClientLimits(cluster_sources=4), layers=Layers(connection_points=2))
     async with (
         LocalCluster(config=config, users=users(id="a")) as cluster,
@@ -180,5 +180,5 @@ async def test_one_user_cannot_take_all_sources():
         cluster.connect(user="ana", connection_point=1) as far,
         cluster.connect(user="boss") as boss,
     ):
-        sources = [await client.advertise(no2=float) for client in (near, far, near, far, boss)]
-        assert [source.wanted for source in sources] == [False, False, True, True, False]
+        sources = [await client.advertise(no2=float) for client in (near, far, near, far, near, far, boss, boss)]
+        assert [source.wanted for source in sources] == [False] * 4 + [True, True, False, True]
