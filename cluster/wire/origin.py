@@ -4,7 +4,8 @@ A link adds the `origin.*` attributes once, in the cluster where the publication
 publication that has `origin.cluster`, which keeps publications from looping.
 
 Only `origin.cluster` is reserved. Applications may use the other names for their own purposes, such as `origin.time`
-for a departure time. A link keeps such a value only if its type shows that it is not the link's.
+for a departure time. A link leaves such a value unchanged, or renames it if it could be taken for the identity of the
+original publication, which receivers must be able to trust.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ class Origin(NamedTuple):
 
 
 _TYPES: Final = (str, str, int, int, float)
+_IDENTITY: Final = {"publisher": str, "instance": int, "sequence": int}
 ORIGIN_NAMES: Final = tuple(f"origin.{field}" for field in Origin._fields)
 
 
@@ -45,10 +47,10 @@ def origin_attributes(origin: Origin) -> dict[str, Any]:
 
 
 def write_origin(attributes: dict[str, Any], origin: Origin) -> None:
-    """Add an origin to a publication, and remove the publisher's own values that could be taken for a part of it."""
-    for name, kind in zip(ORIGIN_NAMES, _TYPES, strict=True):
-        if type(attributes.get(name)) in ((int, float) if kind is float else (kind,)):
-            del attributes[name]
+    """Add an origin to a publication. An own value that could be taken for its identity moves to `origin.own.*`."""
+    for field, kind in _IDENTITY.items():
+        if type(attributes.get(name := f"origin.{field}")) is kind:
+            attributes[f"origin.own.{field}"] = attributes.pop(name)
     for name, value in origin_attributes(origin).items():
         attributes.setdefault(name, value)
     attributes[ORIGIN_CLUSTER] = origin.cluster

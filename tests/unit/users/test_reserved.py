@@ -56,12 +56,11 @@ def test_a_gateway_without_carry_keeps_the_attributes_that_it_derived():
     assert msgspec.msgpack.decode(published) == derived
 
 
-def test_a_link_replaces_what_could_be_taken_for_its_origin():
-    own = {"origin.publisher": "boss", "origin.sequence": 7, "origin.time": 5}
-    write_origin(own, Origin("a-1", time=9.0))
-    assert origin_of(own) == Origin("a-1", time=9.0)
-    write_origin(other := {"origin.time": "08:15"}, Origin("a-1", time=9.0))
-    assert other == {"origin.time": "08:15", "origin.cluster": "a-1"}
+def test_a_link_keeps_the_own_values_of_a_reading_but_not_as_its_identity():
+    own = {"origin.publisher": "boss", "origin.sequence": 7, "origin.instance": "a", "origin.time": 5.0}
+    write_origin(own, Origin("a-1", "roof", time=9.0))
+    assert origin_of(own) == Origin("a-1", "roof", time=5.0)
+    assert (own["origin.own.publisher"], own["origin.own.sequence"], own["origin.instance"]) == ("boss", 7, "a")
 
 
 @conversation
