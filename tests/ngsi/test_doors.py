@@ -52,8 +52,8 @@ def test_an_entity_is_checked_like_any_publication(role, allowed, refused):
 def write_customers(directory, **customers):
     """Write an operator, and a user for each name, given as (customer, id)."""
     roles = {
-        "operator": {"publish": "all", "receive": "all"},
-        "customer": {"publish": "all", "receive": 'customer == "{user.customer}"'},
+        "operator": {"publish": "all", "receive": "all", "past": "1d"},
+        "customer": {"publish": "all", "receive": 'customer == "{user.customer}"', "past": "1d"},
     }
     secrets = [str(stored_secret(SECRET))]
     users = {"maria": {"role": "operator", "secrets": secrets}}
@@ -69,10 +69,11 @@ def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
     async def run():
         write_customers(tmp_path, bolt=("bolt", "a"))
         async with (
-            edge_broker(tmp_path) as broker,
+            edge_broker(tmp_path, output={"path": str(tmp_path / "output"), "all": True}) as broker,
             endpoint() as hook,
             ngsi_api(broker.config) as api,
             connect(broker.url, user="bolt", password=SECRET) as bolt,
+            connect(broker.url, user="maria", password=SECRET) as operator,
         ):
             maria, live = login("maria"), await bolt.subscribe("exists id")
             previous = {"attrsFormat": "normalized", "metadata": ["previousValue"]}
@@ -81,7 +82,11 @@ def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
             await api.upsert("T1", headers=maria, customer="bolt", cargo="sand")
             assert (await hook.values("cargo", 2))[1]["metadata"]["previousValue"]["value"] == "gold"
             retained = await (await bolt.subscribe("true", initial="valid")).caught_up()
-            for one in (await anext(live), *retained):
+            replayed = [one async for one in await bolt.subscribe("true", since="1h", before="now")]
+            assert len(retained) == len(replayed) == 1
+            everything = [one async for one in await operator.subscribe("true", since="1h", before="now")]
+            assert [one.attributes.get("cargo") for one in everything] == ["gold", "sand"]
+            for one in (await anext(live), *retained, *replayed, everything[1]):
                 assert one.attributes["cargo"] == "sand"
                 assert b"gold" not in one.payload
                 assert b"ngsi.notify" not in one.payload
