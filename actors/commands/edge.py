@@ -82,7 +82,7 @@ def edge() -> None:
 @click.option("--user", metavar="NAME", help="User name for the login upstream.")
 @click.option("--password-file", type=click.Path(dir_okay=False), help="A file with that user's secret.")
 @click.option("--ca", type=click.Path(dir_okay=False), help="For kittiwakes://: the CA certificates to trust.")
-@click.option("--prefix", metavar="TEXT", help="Topic levels to put before each topic that leaves, such as houses/7/.")
+@click.option("--prefix", metavar="TEXT", help="Topic levels to put before each topic that leaves, such as house-7/.")
 def run_edge(
     file: str | None,
     config_path: str | None,

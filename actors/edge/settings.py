@@ -20,7 +20,7 @@ class EdgeSettings(Settings, frozen=True):
 
     upstream: The cluster to which the edge forwards readings. A URL alone is short for `{url: URL}`. With null, nothing
     leaves the site.
-    prefix: Text that is put before each topic and key that leaves, such as `houses/7/`, and removed from those that
+    prefix: Text that is put before each topic and key that leaves, such as `house-7/`, and removed from those that
     come down.
     outbox: The limits and the order of the readings that wait to be sent.
     down: The publications that come from upstream. A list alone is short for `{filters: LIST}`.

@@ -75,10 +75,8 @@ class Sessions:
         if session is None or time.time() >= session.ends_s:
             self.log_out(token)
             return None
-        version, has_ended = (
-            gate.version,
-            isinstance(gate.current(session.login, time.time_ns() // 10**6), LoginRefused),
-        )
+        version = gate.version
+        has_ended = isinstance(gate.current(session.login, time.time_ns() // 1_000_000), LoginRefused)
         if has_ended or session.version != version or time.monotonic() - session.checked_s > RECHECK_S:
             try:
                 session.login = await self._check(gate, session.request)

@@ -158,9 +158,8 @@ class PeerMessages:
                 parts.condition_requests.answered(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
-                parts.durable_sessions.end_orphans(
-                    parts.resident_sessions
-                )  # the next list may have the removed name again
+                # Not left to the next tick, because the next list may have a removed name again.
+                parts.durable_sessions.end_orphans(parts.resident_sessions)
             case Reload():
                 self._reload(message)
             case ReferralQuotas():

@@ -54,7 +54,7 @@ def way_of(
         return traced
     if why["matches"] and not publication.reaches(_names(why)):
         if publication.publisher == SERVER_CLIENT_ID:
-            return Way("matched", "ended", "It is a record of the NGSI server. Only filters that name it get those.")
+            return Way("matched", "ended", "It is a record of the NGSI server. No other client receives those.")
         return Way("matched", "ended", "It is the result of a condition. Only filters that name `condition` get those.")
     if recipients is None:
         return _by_verdict(publication, why)
