@@ -17,6 +17,7 @@ from apprise.plugins import base
 from actors.sinks.consumer import DeliveryError, Destination, SuspectError, UndeliverableError
 from actors.sinks.files import url_of
 from actors.sinks.messages import NOTICES, message_text, render
+from actors.sinks.urls import without_url
 from cluster.client import Notification
 from cluster.config.sinks import REFUSING_STATUSES, AppriseSink
 from cluster.errors import ConfigError
@@ -28,6 +29,12 @@ Apprise has no public way to keep this set from one call to the next.
 """
 _STATUS = re.compile(r"\berror=(\d{3})\b")
 """How most plugins log an HTTP status, which the result of a call does not include."""
+_VERBATIM = re.compile(r"(mailto|json|xml|form|mqtt)s?://", re.IGNORECASE)
+"""The services that interpret no text, and whose receivers may need the exact values."""
+_MARKDOWN = re.compile(r"(discord|guilded|fluxers?|mmosts?)://(?!.*\bformat=markdown)", re.IGNORECASE)
+"""The services that render Markdown in what Apprise sends them as plain text. For the others, Apprise escapes it."""
+_BROKEN_UP = {one: f"{one}\N{ZERO WIDTH SPACE}" for one in "@<]"}
+"""Breaks up `@all`, `<users/all>` and `[text](url)`. Few services have an escape for a mention."""
 
 
 class AppriseDestination(Destination):
@@ -37,10 +44,16 @@ class AppriseDestination(Destination):
         self.give_up_s = settings.give_up_s
         self._sink = sink
         self._settings = settings
-        logging.getLogger("apprise").propagate = False  # the consumer logs failures, without repeating them
+        for library in ("apprise", "urllib3"):  # the consumer logs failures, without repeating them and without URLs
+            logging.getLogger(library).propagate = False
+        url = self._url = url_of(settings)
+        escapes = {} if _VERBATIM.match(url) else dict(_BROKEN_UP)
+        if _MARKDOWN.match(url):
+            escapes |= {one: "\\" + escapes.get(one, one) for one in "\\`*_~[]#>|"}
+        self._escapes = str.maketrans(escapes)
         self._apprise = Apprise()
         # With several services, a retry for one would send duplicates to the others.
-        if not self._apprise.add(url_of(settings)) or len(self._apprise) != 1:
+        if not self._apprise.add(url) or len(self._apprise) != 1:
             raise ConfigError("the URL must be exactly one valid Apprise URL; `apprise --details` lists their forms")
         service = self._apprise[0]
         if _TRACKER is None and len(service) > 1:
@@ -56,10 +69,13 @@ class AppriseDestination(Destination):
         if notification.position != self._position:
             self._position, self._reached = notification.position, set()
         template = "{sink}" if notification.what in NOTICES else self._settings.title
-        title = " ".join(render(template, self._sink, notification).split())
-        text = message_text(self._settings.text, self._sink, notification)
+        title = " ".join(render(template, self._sink, notification, self._escaped).split())
+        text = message_text(self._settings.text, self._sink, notification, self._escaped)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))
         return 1
+
+    def _escaped(self, value: str) -> str:
+        return value.translate(self._escapes)
 
     def _notify(self, title: str, text: str) -> None:
         if _TRACKER is not None:
@@ -70,6 +86,7 @@ class AppriseDestination(Destination):
             return
         reason = " ".join(entry.message for entry in result.logs()) or "Apprise could not send it"
         statuses = set(map(int, _STATUS.findall(reason)))
+        reason = without_url(reason, self._url.partition("://")[2])
         if statuses and statuses.issubset((*REFUSING_STATUSES, HTTPStatus.CONFLICT)):
             raise UndeliverableError(reason)
         if self._reached:  # one bad recipient must not hold up the later messages to the others

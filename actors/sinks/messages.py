@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
@@ -70,31 +70,35 @@ def iso_time(unix_s: float, precision: str = "seconds") -> str:
         return f"invalid time {unix_s:g}"
 
 
-def render(template: str | None, sink: str, notification: Notification) -> str:
-    """Replace each `{NAME}` in a template by its value, in one pass. None lists all values."""
+def render(template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str) -> str:
+    """Replace each `{NAME}` in a template by its escaped value, in one pass. None lists all values."""
     values = dict(values_of(notification))
     if notification.number:
         values |= {name: iso_time(at) for name, at in (("at", notification.at), ("since", notification.since)) if at}
     if template is None:
-        text = f"{sink}: " + ", ".join(f"{name} = {_as_text(value)}" for name, value in values.items())
+        text = f"{sink}: " + escape(", ".join(f"{name} = {_as_text(value)}" for name, value in values.items()))
     else:
         values = {"sink": sink, "publisher": notification.publisher, "time": iso_time(time_of(notification))} | values
-        text = _PLACEHOLDER.sub(lambda found: _as_text(values.get(found[1])) if found[1] else found[0][0], template)
+        text = _PLACEHOLDER.sub(
+            lambda found: escape(_as_text(values.get(found[1]))) if found[1] else found[0][0], template
+        )
     return _truncated(text)
 
 
-def message_text(template: str | None, sink: str, notification: Notification) -> str:
+def message_text(
+    template: str | None, sink: str, notification: Notification, escape: Callable[[str], str] = str
+) -> str:
     """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
     if not notification.number:
-        return render(template, sink, notification)
+        return render(template, sink, notification, escape)
     values = values_of(notification)
     note = values.get(NOTE_ATTRIBUTE)
     if notification.what not in NOTICES:
-        text = render(template, sink, notification)
-        return text if note is None or template is None else _truncated(f"{text} ({note})")
+        text = render(template, sink, notification, escape)
+        return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
     subject = ", ".join(str(one) for one in (values.get(NAME_ATTRIBUTE, sink), values.get("key")) if one is not None)
     reason = note or (values.get("reason") if notification.what in ("ended", "full") else None)
-    return _truncated(f"{subject}: {NOTICES[notification.what]}" + (f" ({reason})" if reason else ""))
+    return _truncated(escape(f"{subject}: {NOTICES[notification.what]}" + (f" ({reason})" if reason else "")))
 
 
 def _truncated(text: str) -> str:

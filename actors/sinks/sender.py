@@ -22,7 +22,7 @@ from yarl import URL
 
 from actors.sinks.consumer import DeliveryError, DestinationGoneError, SuspectError, UndeliverableError
 from actors.sinks.http_pool import HttpPool, Response, UnansweredError
-from actors.sinks.urls import REFUSED_NETWORKS, Network, is_refused
+from actors.sinks.urls import REFUSED_NETWORKS, Network, is_refused, without_url
 from cluster.config.sinks import REFUSING_STATUSES
 
 TIMEOUT_S = 15.0
@@ -100,7 +100,7 @@ class WebhookSender:
     async def post(self, url: URL, body: bytes, headers: Mapping[str, str], method: str = "POST") -> int:
         """Send one request, and return its status if that means a delivery.
 
-        Error messages omit the URL's path, which may be a secret.
+        Error messages have only the URL's host and port, even if the response quotes more of it.
 
         Raises:
             UndeliverableError: The status blames the request, or a redirect leaves open whether it was processed.
@@ -137,7 +137,9 @@ class WebhookSender:
                         f"{url.host}:{url.port} responded with status {status} and an unknown page; "
                         f"if that follows a processed request, add {status} to the webhook's accepted_statuses"
                     )
-        detail = "redirects are not followed" if 300 <= status < 400 else text.decode(errors="replace").strip()
+        secret = f"{url.raw_user or ''} {url.raw_password or ''} {url.raw_path_qs}"
+        detail = without_url(text.decode(errors="replace").strip()[:400], secret)
+        detail = "redirects are not followed" if 300 <= status < 400 else detail
         reason = f"{url.host}:{url.port} responded with status {status}{': ' if detail else ''}{detail[:160]}"
         if status in REFUSING_STATUSES or status in self._refused_statuses:
             raise UndeliverableError(reason)

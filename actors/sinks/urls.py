@@ -1,10 +1,14 @@
-"""Decides which URLs and IP addresses a webhook may reach, as a defence against server-side request forgery."""
+"""Decides which URLs and IP addresses a webhook may reach, as a defence against server-side request forgery.
+
+It also keeps URLs, which may be secrets, out of error messages.
+"""
 
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable, Sequence
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from yarl import URL
 
@@ -20,6 +24,9 @@ REFUSED_NETWORKS: tuple[Network, ...] = tuple(
 )
 """Link-local addresses, the cloud metadata services outside that range, and the unspecified addresses."""
 _NAT64 = ipaddress.ip_network("64:ff9b::/96")
+_WORD = re.compile(r"%(?:25)*[0-9A-Fa-f]{2}|[^\W_]+")
+_RUN = 6
+"""The fewest consecutive characters of a URL that identify it inside a longer word."""
 
 
 def is_refused(address: str, networks: Sequence[Network] = REFUSED_NETWORKS) -> bool:
@@ -41,6 +48,22 @@ def http_url(text: str) -> URL:
     except ValueError:
         pass
     raise ConfigError("the URL is not of the form http://HOST[:PORT]/PATH or https://HOST[:PORT]/PATH")
+
+
+def without_url(text: str, url: str) -> str:
+    """Return a destination's message with `*` for each word that comes from the URL.
+
+    Servers quote a URL decoded, escaped for HTML or JSON, shortened or in parts, so replacing it whole would not do.
+    """
+    secret = f"{url} {unquote(url)}".lower()
+    words = set(_WORD.findall(secret))
+
+    def shown(found: re.Match[str]) -> str:
+        word = found[0].lower()
+        runs = (word[at : at + _RUN] for at in range(len(word) - _RUN + 1))
+        return "*" if word in words or any(run in secret for run in runs) else found[0]
+
+    return _WORD.sub(shown, text)
 
 
 class AllowedUrls:
@@ -67,7 +90,7 @@ class AllowedUrls:
         # Some servers decode the path before they resolve `..`, or ignore what follows a semicolon.
         segments = [one.partition(";")[0] for one in url.path.replace("\\", "/").split("/")]
         if ".." in segments or not any(_allows(entry, any_port, url) for entry, any_port in self._entries):
-            raise ConfigError(f"{url.origin()}{url.raw_path} is not in the list of allowed URLs")
+            raise ConfigError(f"this path of {url.origin()} is not in the list of allowed URLs")
         return url
 
 
