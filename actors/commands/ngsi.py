@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 import click
 from msgspec.structs import replace
 
@@ -51,6 +53,7 @@ def ngsi(config_path: str | None, port: int | None, allow: tuple[str, ...], disc
 
     click.get_current_context().with_resource(logging_to_stderr(config.log))
     allow_open_files()
+    gc.freeze()  # a large request starts full collections, which would otherwise scan all modules
     try:
         run(lambda _: serve(), fast=True)
     except Interrupted:

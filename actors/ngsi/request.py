@@ -11,7 +11,7 @@ from aiohttp import web
 from actors.ngsi.entities import Entities
 from actors.ngsi.subscriptions import Subscriptions
 from actors.web.api.logins import Caller
-from actors.web.bodies import list_response
+from actors.web.bodies import check_containers, list_response
 from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.rendering import Form
 from cluster.ngsi.syntax import service_name, service_paths
@@ -150,6 +150,7 @@ class Route(NamedTuple):
 
 
 def decode_json(body: bytes) -> Any:
+    check_containers(body)
     try:
         return msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
@@ -21,6 +22,9 @@ BODIES_BYTES = 64 << 20
 """Maximum total size of the bodies of a server's requests in progress."""
 PIECE_BYTES = 256 << 10
 """A longer list is sent in chunks, as the client reads it."""
+CONTAINERS_MAX = 100_000
+
+_STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
 class Bodies:
@@ -56,6 +60,16 @@ class Bodies:
             yield whole
         finally:
             self._quota.release(user, size)
+
+
+def check_containers(body: bytes) -> None:
+    """Raise HttpError if a JSON text has too many objects and arrays. Each takes 40 times its size when decoded."""
+
+    def is_excessive(text: bytes) -> bool:
+        return len(text) > CONTAINERS_MAX and text.count(b"[") + text.count(b"{") > CONTAINERS_MAX
+
+    if is_excessive(body) and is_excessive(_STRING.sub(b"", body)):
+        raise HttpError(413, "too_large", f"a request may have {CONTAINERS_MAX:,} JSON objects and arrays at most")
 
 
 async def list_response(items: Iterable[T], render: Callable[[T], object], around: bytes = b"%b") -> web.Response:

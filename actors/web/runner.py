@@ -42,7 +42,8 @@ async def _stop_inflating(request: web.Request, response: web.StreamResponse) ->
 
 def _is_own_fault(record: logging.LogRecord) -> bool:
     """Return whether to keep an aiohttp log record. Tracebacks for malformed requests and disconnects are dropped."""
-    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError | ConnectionError))
+    expected = HttpProcessingError | web.RequestPayloadError | ConnectionError
+    return not (record.exc_info and isinstance(record.exc_info[1], expected))
 
 
 def tls_context(files: TlsFiles, setting: str) -> ssl.SSLContext:

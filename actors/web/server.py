@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import socket
 from collections.abc import AsyncIterator
 
@@ -45,4 +46,5 @@ async def serve_for_ever(site: Site, listener: socket.socket) -> None:
     start_logging(site.config.log, "web")
     allow_open_files()  # the usual limit of 1,024 is below web.viewers
     async with serving(site, listener) as app:
+        gc.freeze()  # a large request starts full collections, which would otherwise scan all modules
         await app[visitors.LIVE_MAP]

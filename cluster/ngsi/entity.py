@@ -19,6 +19,8 @@ EXPIRES: Final = "dateExpires"
 """The attribute that holds the time at which an entity is deleted."""
 
 _DEFAULT_TYPES: Final = {str: "Text", int: "Number", float: "Number", bool: "Boolean", type(None): "None"}
+_NO_METADATA: Final[dict[str, Metadata]] = {}
+"""Shared, because an empty dict for each attribute takes as much memory as the attribute."""
 _OPERATORS: Final = frozenset(
     ("$inc", "$mul", "$min", "$max", "$push", "$addToSet", "$pull", "$pullAll", "$set", "$unset")
 )
@@ -112,7 +114,7 @@ def parse_attribute(name: str, body: object) -> Attribute:
         if normal_date(body.get("value")) is None:
             raise NgsiError(f"{what} must be an ISO 8601 date")
         body = {**body, "type": "DateTime"}
-    return _checked(name, Attribute(*_typed_value(body, what, "metadata"), metadata))
+    return _checked(name, Attribute(*_typed_value(body, what, "metadata"), metadata or _NO_METADATA))
 
 
 def _checked(name: str, attribute: Attribute) -> Attribute:

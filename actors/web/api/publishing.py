@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -29,6 +30,7 @@ from actors.web.api.forms import (
     TopicParameters,
 )
 from actors.web.api.logins import Caller
+from actors.web.bodies import check_containers
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.client.turns import in_turns
@@ -195,15 +197,16 @@ def _validity(given: PublishParameters) -> float:
 
 def _readings_in(body: bytes) -> list[Any]:
     """Return the readings in a JSON object, a JSON array or JSON lines."""
+    check_containers(body)
     body = body.removeprefix(codecs.BOM_UTF8)
     try:
         document = _json_in(body, "the body")
         readings = document if isinstance(document, list) else [document]
     except HttpError:
-        lines = [(number, line) for number, line in enumerate(body.splitlines(), 1) if line.strip()]
+        lines = list(islice((one for one in enumerate(body.splitlines(), 1) if one[1].strip()), READINGS_MAX + 1))
         if len(lines) < 2 or not lines[0][1].rstrip().endswith(b"}"):
             raise
-        readings = [_json_in(line, f"line {number}") for number, line in lines[: READINGS_MAX + 1]]
+        readings = [_json_in(line, f"line {number}") for number, line in lines]
     if len(readings) > READINGS_MAX:
         raise HttpError(413, "too_large", f"a request may have {READINGS_MAX:,} readings at most")
     return readings
@@ -245,6 +248,7 @@ def _json_in(data: bytes, where: str) -> Any:
 def _event_in(body: bytes, server: str) -> dict[str, Any]:
     if not body.lstrip().startswith(b"{"):
         raise HttpError(400, "malformed", f"the body is not a JSON object; choose the format JSON in {server}")
+    check_containers(body)
     event: dict[str, Any] = _json_in(body, "the body")
     return event
 
