@@ -65,7 +65,6 @@ class Site:
         self._first_rules = self.rules.settings or PrivacySettings()
         self._gateway: Gateway | None = None
         self.config = config
-        self._given_conditions = config.conditions
         if settings.upstream is not None:
             if config.is_detached:
                 raise ConfigError("upstream: a cluster with store.url and ray.address forwards with `kittiwake link`")
@@ -85,7 +84,8 @@ class Site:
         payloads = payload_reader(
             replace(config, mqtt=replace(config.mqtt, payloads=[*config.mqtt.payloads, *webhooks]))
         )
-        return partial(Privacy, salt=salt, payloads=payloads, conditions=definitions_of(self.config))
+        conditions = definitions_of(self.config)
+        return partial(Privacy, salt=salt, payloads=payloads, conditions=conditions, first=self._first_rules)
 
     def series(self) -> Iterator[Series]:
         """Yield the metrics of the uplink, in both directions."""
@@ -156,9 +156,8 @@ class Site:
             stack.callback(asyncio.create_task(keep_reporting()).cancel)
             for line in (f"forwarding to {upstream.url}; `kittiwake edge status` shows the uplink", *self._problems()):
                 report(line)
-            for one, text in config.conditions.items():
-                if text != self._given_conditions[one] and not running[one].of:
-                    report(f"condition {one!r} skips what `never` withholds, also for local subscribers")
+            for one in config.folding.private:
+                report(f"condition {one!r} skips what `never` withholds, also for local subscribers")
             yield
 
     def _problems(self) -> list[str]:

@@ -77,6 +77,7 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
     for key, port in config.ports.items():
         yield from _wrong_port(key, port, config, guarded)
     yield from _wrong_sharing(config)
+    yield from _wrong_private(config) if config.folding.private else ()
     for key, reason in port_collisions(config, range(config.layers.connection_points)):
         if key not in MAIN_PORTS:  # checked at the start, because `--port` can still change them
             yield key, reason
@@ -136,6 +137,16 @@ def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
         yield ("output.compact_to_bytes", "below output.compact_below_bytes")
     if config.timing.role_lost_ms < 2 * config.timing.role_heartbeat_ms:
         yield ("timing.role_lost_ms", "below two heartbeats of timing.role_heartbeat_ms")
+
+
+def _wrong_private(config: Config) -> Iterator[tuple[str, str]]:
+    from cluster.language.filter import parse
+
+    for name, text in config.folding.private.items():
+        try:
+            parse(text)
+        except FilterError as error:
+            yield ("folding.private", f"{name}: {error}")
 
 
 def _wrong_port(key: str, port: ListeningPort, config: Config, guarded: bool) -> Iterator[tuple[str, str]]:

@@ -100,12 +100,12 @@ class Parts:
         # Persistent state.
         resident_sessions = self.resident_sessions = ResidentSessions(config)
         journal = self.journal = resident_sessions.journal
-        folds = self.folds = Folds(clock, membership, table, out, counters, config, journal, channel)
+        self.payloads = payload_reader(config)
+        folds = self.folds = Folds(clock, membership, table, out, counters, config, journal, channel, self.payloads)
         replays = self.replays = Replays(config, clock, membership, table, out, counters, journal, folds)
         resumption = self.fold_resumption = FoldResumption(table, folds)
 
         # The path from clients to access points.
-        self.payloads = payload_reader(config)
         validity = self.validity = Validity(slot, incarnation, config, channel.send, journal)
         forwarder = self.forwarder = Forwarder(out)
         publication_intake = self.publication_intake = PublicationIntake(

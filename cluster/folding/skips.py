@@ -16,6 +16,7 @@ REASONS = {
     "late": "the reading arrived too late",
     "full": "the rule has no capacity for a new key",
     "cleared": "the message only clears a retained MQTT message",
+    "private": "the privacy rule `never` withholds the reading, or cannot decide it",
 }
 SHOWN_CHARACTERS = 40
 

@@ -21,13 +21,15 @@ EXPLANATIONS = {
     "never": "`never` is true for it",
     "unknown": "`never` is unknown for it, because an attribute is missing or has another type",
     "skipped": "`never` cannot be tested, because a part of its payload is malformed or beyond the limits",
+    "copy": "another cluster's payload rules may have copied a hidden boolean or small number in it; "
+    "give a link `--payload-rules`, or hide the value at the first gateway",
     "coarsen": "an attribute of `coarsen` is not a number, a whole place or a time",
     "payload": "its payload gives no attributes, so the rules cannot check it; `raw` can release it",
     "internal": "it is the state of the NGSI server, which never leaves",
     "withdrawal": "it withdraws a retained reading, which is applied upstream only if that reading has left",
 }
 """Why a reading stays on the site, by the label of its counter."""
-UNDECIDED = ("batch", "derived", "unknown", "skipped", "coarsen", "payload")
+UNDECIDED = ("batch", "derived", "unknown", "skipped", "copy", "coarsen", "payload")
 """The labels that the status explains, because the owner may not have meant these readings to stay."""
 
 

@@ -1,6 +1,6 @@
 """Sends marked readings into a site by every way in, and searches the bytes of every way out for the marks.
 
-    acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link or a gateway
+    acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link, a gateway
              -> site -> bolt:  SDK, MQTT, HTTP, NGSI, a sink, a link      must lack everything of acme's
                      -> city:  the uplink, a link with privacy rules      must lack the private values
 
@@ -53,7 +53,9 @@ from tests.waiting import PATIENCE_S, until
 from tests.web.browser import served
 
 NAME, POWER, LAT, LON, WITHHELD = "Zyxwanabel", 2349.171875, 40.417234, -3.703712, "withheldmark"
-PRIVATE = (NAME, POWER, LAT, LON, WITHHELD)
+PULSE = 6_180.34375
+"""A withheld number that would be the maximum in a report."""
+PRIVATE = (NAME, POWER, LAT, LON, WITHHELD, PULSE)
 TAG = "acmetag"
 """The start of every tag, and so the mark of acme's data that are not private."""
 HIGHEST = 7_777_700
@@ -85,6 +87,8 @@ PAYLOADS = {
     "influx/long": f'power,id=a value={POWER},t=35,note="{"x" * 256}"\npower,id=a value={POWER}'.encode(),
     "ultralight": f"t|35|name|{NAME}#power|{POWER}".encode(),
     "patient/long": {"t": WITHHELD, "patient": "x" * 70_000},
+    "patient/nested": {"t": PULSE, "ward": {"patient": 7}},
+    "patient/skipped": f'{{"t": {PULSE}, "patient": nan}}'.encode(),
     "patient/batch": [{"t": WITHHELD, "patient": 7}, {"t": 35}],
     "patient/image": b"\xff\xd8\xff\xe0\x00\x10\x80\x81" + WITHHELD.encode(),
 }
@@ -310,7 +314,8 @@ class World:
             yield f"{kind}/{self.tag(way, kind)}", payload, self.rng.random() < 0.5
 
     async def send(self):
-        ways = [self._by_sdk, self._by_mqtt, self._by_wills, self._by_http, self._by_ngsi, self._by_forwarding]
+        ways = [self._by_sdk, self._by_mqtt, self._by_wills, self._by_http, self._by_ngsi]
+        ways += [self._by_link, self._by_gateway]
         self.root = await self.enter(self.api.connect("root"))
         await self.root.subscribe("true")
         for way in self.rng.sample(ways, len(ways)):
@@ -358,24 +363,25 @@ class World:
         for values in ({"customer": "acme", "cargo": TAG, "name": NAME}, {"customer": "bolt", "cargo": 1, "name": 1}):
             await self.ngsi.upsert("Moved", headers=login("root"), **values)
 
-    async def _by_forwarding(self):
+    async def _by_link(self):
         field = await self.enter(edge_broker(self.folder / "field", mqtt=self.mqtt))
-        there = self.account("acme", self.site.url)
-        if self.rng.random() < 0.5:
-            await self._link("field", BrokerSettings(field.url), there)
-        else:
-            gateway = running_gateway(
-                name="field",
-                directory=self.folder / "field",
-                upstream=there,
-                outbox=OutboxSettings(send="all"),
-                down=DownSettings(()),
-                prefix="",
-                home=Dialer.to(BrokerSettings(field.url)),
-                privacy=NoPrivacyRules(),
-            )
-            await (await self.enter(gateway)).up.subscribed()
-        await self._publish_all("forwarded", field.mqtt_port)
+        await self._link("field", BrokerSettings(field.url), self.account("acme", self.site.url))
+        await self._publish_all("link", field.mqtt_port)
+
+    async def _by_gateway(self):
+        shed = await self.enter(edge_broker(self.folder / "shed", mqtt=self.mqtt))
+        gateway = running_gateway(
+            name="shed",
+            directory=self.folder / "shed",
+            upstream=self.account("acme", self.site.url),
+            outbox=OutboxSettings(send="all"),
+            down=DownSettings(()),
+            prefix="",
+            home=Dialer.to(BrokerSettings(shed.url)),
+            privacy=NoPrivacyRules(),
+        )
+        await (await self.enter(gateway)).up.subscribed()
+        await self._publish_all("gateway", shed.mqtt_port)
 
     # The check ------------------------------------------------------------------------------------------------------
 
@@ -393,7 +399,7 @@ class World:
     async def drain(self):
         """Wait until every way out has carried everything that it is going to carry."""
         for way, tags in self.expected.items():
-            links = [] if way in ("ngsi", "forwarded") else [("city", "link")]  # see docs/reference/links.md
+            links = [] if way in ("ngsi", "link") else [("city", "link")]  # see docs/reference/links.md
             await self.arrived([("city", "uplink"), *links], [(tag, way, kind) for tag, kind in tags])
         results = await self.root.subscribe("exists condition")
         last = dict.fromkeys(("t", "value", "watts", "latitude"), HIGHEST) | {"topic": "last", "station": "last"}

@@ -10,6 +10,7 @@ from cluster.connection_point.rules.conditions import audience
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink.privacy import copies, results, rules
 from cluster.uplink.privacy.names import Names
+from cluster.uplink.privacy.never import Never
 from tests.properties.leaks import Leak, run
 
 describe, slow = PayloadReader.describe, pytest.mark.slow
@@ -23,6 +24,7 @@ MUTANTS = {
     ],
     "the key of a result": [(rules, "computed_of", lambda *given: results.computed_of(*given)._replace(keys=()))],
     "the reports of conditions": [(rules, "refusal_of", lambda *_: "")],
+    "the input of conditions": [(Never, "withholds", lambda *_: False)],
     "the payload": [(rules, "checked_content", lambda content, *_: content)],
     "previous values of an entity": [(audience, "CHANGE_ATTRIBUTES", frozenset())],
 }

@@ -48,9 +48,12 @@ from cluster.folding.fold import Fold
 from cluster.folding.keys import key_values
 from cluster.folding.query import Query
 from cluster.folding.rows import BYTES_SETTING, ROW_SIZE, Arrival, FoldBudget, FoldLimits, RuleResult
+from cluster.folding.skips import REASONS
 from cluster.messages import COORDINATOR_PEER, Send, ValidPublication
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice
 from cluster.messages.ids import SESSION_MASK
+from cluster.payloads.reader import PayloadReader
+from cluster.uplink.privacy.never import Never
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64
 from cluster.wire.frames import Define, Defined, Done, EmitState, Facts, Refused
@@ -108,6 +111,7 @@ class Folds:
         config: Config,
         journal: Journal,
         channel: PeerChannel,
+        payloads: PayloadReader,
     ) -> None:
         self._journal = journal
         self.store = FoldStore(journal)
@@ -133,6 +137,8 @@ class Folds:
         self._backlog_budget = FoldBudget(1, settings.bytes)
         self._budgets: dict[int, tuple[FoldBudget, FoldBudget]] = {}
         """For each session, the memory budgets for its rule state and for its backlogs."""
+        self._private = {PUBLISHER_PREFIX + name: Never(text, payloads) for name, text in settings.private.items()}
+        """The readings that the conditions whose results leave the site must skip, by client id."""
         self._clock_us = 0
         self._steps = StepDetector()
         self._stopped_until_us = 0
@@ -558,7 +564,11 @@ class Folds:
         elif is_retained:
             now_us = min(arrival.time_us, now_us)  # the key has been idle since the publication was accepted
         try:
-            found = fold.take(arrival, attributes, now_us)
+            if (never := self._private.get(folded.session.client_id)) is not None and never.withholds(attributes):
+                fold.skips.add("private", REASONS["private"])
+                found = []
+            else:
+                found = fold.take(arrival, attributes, now_us)
         except RefusedError as error:
             folded.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(folded)

@@ -26,7 +26,7 @@ from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 LOOK_MS = 500
 FIRST_INTERVAL_MS, LONGEST_INTERVAL_MS = 60_000, 3_600_000
-ROUTINE = ("cleared",)
+ROUTINE = ("cleared", "private")
 """The harmless reasons for skipping a reading. They are counted, but the subscriber is not notified."""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
 from cluster.folding.keys import GridCell
@@ -15,6 +16,8 @@ from cluster.uplink.privacy.settings import Coarsen
 
 DEGREE_DIGITS = 5
 """Decimal places of a cell's centre, which give about a metre."""
+CACHED_PLACES = 1024
+"""Most sensors report the same position every time."""
 
 
 class UndecidedError(ValueError):
@@ -27,34 +30,39 @@ class Coarsener:
     def __init__(self, rule: Coarsen) -> None:
         self._rule = rule
         self.names = rule.place or (rule.of if rule.number is None else (rule.number,))
-        self._names = Names(self.names)
+        self._covers = Names(self.names).search
         self.is_place = rule.place is not None
 
     def coarsened(self, attributes: Mapping[str, Any], paths: Mapping[str, str]) -> dict[str, Any]:
         """Return the new values of the attributes that the rule covers. Raises UndecidedError."""
         rule = self._rule
-        values = {name: one for name, one in attributes.items() if one is not None and paths[name] in self._names}
+        values = {name: one for name, one in attributes.items() if one is not None and self._covers(paths[name])}
         if rule.place is not None and rule.metres is not None:
-            return _cell_centres(values, GridCell(*rule.place, rule.metres))
+            return _cell_centres(values, *rule.place, rule.metres)
         if rule.step is not None:
             return {name: _rounded(value, rule.step) for name, value in values.items()}
         return {name: interval_start_s(value, rule.interval_s) for name, value in values.items()}
 
 
-def _cell_centres(values: Mapping[str, Any], grid: GridCell) -> dict[str, Any]:
+def _cell_centres(values: Mapping[str, Any], lat_name: str, lon_name: str, metres: float) -> dict[str, Any]:
     centres = {}
     for name, latitude in values.items():
-        if f".{name}".endswith(f".{grid.latitude}"):
-            other = name.removesuffix(grid.latitude) + grid.longitude
+        if name == lat_name or name.endswith(f".{lat_name}"):
+            other = name.removesuffix(lat_name) + lon_name
             longitude = values.get(other)
             if type(latitude) in (int, float) and type(longitude) in (int, float) and is_place(latitude, values[other]):
-                row = grid.row(latitude)
-                south, west, north, east = grid.box(row, grid.column(row, values[other]))
-                centres[name] = round((south + north) / 2, DEGREE_DIGITS)
-                centres[other] = round((west + east) / 2, DEGREE_DIGITS)
+                centres[name], centres[other] = _cell_centre(latitude, values[other], metres)
     if len(centres) < len(values):
         raise UndecidedError
     return centres
+
+
+@lru_cache(CACHED_PLACES)
+def _cell_centre(latitude: float, longitude: float, metres: float) -> tuple[float, float]:
+    grid = GridCell("lat", "lon", metres)
+    row = grid.row(latitude)
+    south, west, north, east = grid.box(row, grid.column(row, longitude))
+    return round((south + north) / 2, DEGREE_DIGITS), round((west + east) / 2, DEGREE_DIGITS)
 
 
 def _rounded(value: Any, step: int | float) -> int | float:

@@ -7,13 +7,13 @@ There are three kinds of evidence:
 * **Equal values**, for what the report does not cover: a reading of a split message, a webhook's uplink, a condition's
   result, or a copy that the payload rules of another cluster have made. Values are also equal by chance, and removing
   those would lose data and reveal the hidden value. So one of the two names must be one that a reader may have made.
+  If that can be any name, a boolean or a small number is no evidence either way, and the reading stays.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import Any, Final
 
 from cluster.payloads.decoded import CUT, TooManyReadingsError
@@ -25,9 +25,9 @@ from cluster.payloads.rules import TopicMeaning
 from cluster.payloads.sharing import Described
 from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import number_if_obvious, number_if_possible
-from cluster.reading_time import EDGE_TIME
+from cluster.reading_time import EDGE_TIME, ORIGIN_TIME
 from cluster.timestamps import unambiguous_seconds_at
-from cluster.uplink.privacy.names import Names, paths_of
+from cluster.uplink.privacy.names import Names, value_path
 from cluster.uplink.reading import Reading
 from cluster.wire.split import is_reading_payload
 
@@ -37,6 +37,7 @@ MADE_NAMES: Final = frozenset({"lat", "lon", "time", "station"})
 SMALL: Final = range(-999, 1000)
 """The numbers that are too often equal by chance to count as copies for that alone."""
 
+_NO_TOPIC: Final = TopicMeaning({})
 _VALUE = re.compile(r"((?:.*?\.)??)(\d+\.)?value(\..*)?", re.DOTALL)
 
 
@@ -64,28 +65,35 @@ class Account:
     Attributes:
         seen: The attributes, and the names of the reading that are no attributes. A skipped value is null.
         is_blind: Whether the reading has lost values whose names are unknown.
+        may_copy_any: Whether any attribute may be a copy, because neither the rules nor a payload show which are.
     """
 
     def __init__(self, reading: Reading, payloads: PayloadReader, *, knows_rules: bool) -> None:
         raw, content, topic = reading.attributes, reading.content, reading.attributes.get(TOPIC)
         self._raw, self._has_topic = raw, type(topic) is str
-        self.meaning = meaning = payloads.meaning(topic) if type(topic) is str else TopicMeaning({})
-        self._knows_rules = knows_rules and EDGE_TIME not in raw  # a gateway further down has its own rules
+        self.meaning = meaning = payloads.meaning(topic) if type(topic) is str else _NO_TOPIC
+        # A gateway further down, or the source of a link, has its own rules.
+        self._knows_rules = knows_rules and EDGE_TIME not in raw and ORIGIN_TIME not in raw
         self._report: Described | None = None
         # The payload of a split reading is written from its attributes, so it does not show which are copies.
         may_be_written = meaning.split or not self._knows_rules or CUT in raw
         self._is_written = content is None or (may_be_written and is_reading_payload(content.payload, raw))
+        self.may_copy_any = self._has_topic and self._is_written and not self._knows_rules
         is_sparkplug = meaning.format == "sparkplug" or (type(topic) is str and is_sparkplug_topic(topic))
         # Only the broker has the Sparkplug aliases.
         if content and type(topic) is str and not (is_sparkplug or (meaning.split and self._is_written)):
-            with suppress(TooManyReadingsError):
+            try:
                 self._report = payloads.describe(topic, content.payload, content.content_type)[0]
+            except TooManyReadingsError:
+                self._report = None
         report = self._report
         self.is_blind = CUT in raw if report is None or self._is_written else report.is_blind
         self.seen: dict[str, Any] = meaning.attributes | raw
         if report is not None and (report.skipped or CUT in raw):
             self.seen = dict.fromkeys(name for name, _ in report.skips if name) | report.attributes | self.seen
-        self._aliases = list(_aliases(self.seen))
+        names = "".join(self.seen)  # one search shows that the usual, flat reading needs none of the following
+        self._is_nested = "." in names
+        self._aliases = list(_aliases(self.seen)) if "value" in names or "device" in names else []
         for name, alias in self._aliases:
             if alias not in self.seen and is_named_by_data(name):
                 self.seen[alias] = number_if_obvious(self.seen[name])
@@ -106,29 +114,37 @@ class Account:
 
     def _elements(self) -> dict[str, dict[str, Any]]:
         elements: dict[str, dict[str, Any]] = {}
-        for name in [name for name in self.seen if name[:1].isdecimal()]:
+        for name in self.seen if self._is_nested else ():
             at, _, rest = name.partition(".")
             if rest and at.isdecimal():
                 elements.setdefault(at, {})[rest] = self.seen[name]
         return elements
 
-    def named(self, is_private: Callable[[str], bool], more: Iterable[str] = ()) -> set[str]:
+    def named(self, is_private: Callable[[str], bool], more: frozenset[str]) -> set[str]:
         """Return the names, among `seen` and `more`, whose path or alias is private."""
-        paths = paths_of(dict.fromkeys(more) | self.seen)
-        return {name for name, path in (*paths.items(), *self._aliases) if is_private(path)}
+        found = set(filter(is_private, more.union(self.seen)))
+        if self._has_topic and ("value" in self.seen or "value" in more) and is_private(value_path(self._raw[TOPIC])):
+            found.add("value")
+        if self._aliases:
+            found.update(name for name, path in self._aliases if is_private(path))
+        return found
 
     def copies(self, names: set[str]) -> set[str]:
         """Return the names that have the value of one of these."""
         report, seen = self._report, self.seen
         if not (names and self._has_topic):  # the attributes of other readings are the publisher's own
             return set()
-        found = {one for name in names for one in report.shared.get(name, ()) if one in seen} if report else set()
+        shared = report.shared if report else {}
+        found = {one for name in names for one in shared.get(name, ()) if one in seen} if shared else set()
         if report and not self._is_written and self._knows_rules and self._raw.keys() <= report.attributes.keys():
             return found
-        made = set() if report is None else {_last(name) for name in self._raw} - set(map(_last, report.attributes))
+        made = set()
+        if report is not None:
+            made = set(map(_last, self._raw)) - set(map(_last, report.attributes))
+            # A rule's copy also replaces a value of the same name in the payload.
+            made |= {_last(name) for name, value in self._raw.items() if report.attributes.get(name, value) != value}
         made |= MADE_NAMES if self._is_written else set()
         sources = self.meaning.mapping.sources if self.meaning.mapping else {}
-        may_be_any = self._is_written and not self._knows_rules
 
         def may_be_copy(name: str, of: str) -> bool:
             return _last(name) in made or of.endswith(f".{name}") or of in sources.get(name, ())
@@ -139,12 +155,26 @@ class Account:
                 private.setdefault(spelling, []).append(name)
         for name in seen.keys() - names - {TOPIC}:
             for spelling in _spellings(seen[name]) & private.keys():
-                if (may_be_any and not _is_common(spelling)) or any(
+                if (self.may_copy_any and not _is_common(spelling)) or any(
                     may_be_copy(name, other) or may_be_copy(other, name) for other in private[spelling]
                 ):
                     found.add(name)
         # A rule has copied from the newest reading of a batch, and the others have such values under the same names.
         return found | {f"{at}.{name}" for at, one in self._elements().items() for name in found & one.keys()}
+
+
+def may_repeat(hidden: Iterable[Any], leaving: Iterable[Any]) -> bool:
+    """Return whether a value that leaves may be a copy of a hidden boolean or small number, or be equal by chance.
+
+    Any two booleans count. If only equal ones did, a boolean that leaves would be the negation of the hidden one.
+    """
+
+    def common(values: Iterable[Any]) -> set[Any]:
+        spellings = (one for value in values for one in _spellings(True if type(value) is bool else value))
+        return set(filter(_is_common, spellings))
+
+    private = common(hidden)
+    return bool(private and private & common(leaving))
 
 
 def _aliases(attributes: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

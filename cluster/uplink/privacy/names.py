@@ -24,18 +24,22 @@ class Names:
     def __init__(self, names: Iterable[str], *, at_top: bool = False) -> None:
         choices = "|".join(".*".join(map(re.escape, name.split("*"))) for name in names) or "(?!)"
         start = r"\A" if at_top else r"(?:\A|\.)"
-        self._search = lru_cache(CACHED_PATHS)(re.compile(rf"{start}(?:{choices})(?:\.|\Z)", re.DOTALL).search)
+        self.search = lru_cache(CACHED_PATHS)(re.compile(rf"{start}(?:{choices})(?:\.|\Z)", re.DOTALL).search)
 
     def __contains__(self, path: str) -> bool:
-        return self._search(path) is not None
+        return self.search(path) is not None
 
 
 def paths_of(attributes: Mapping[str, Any]) -> dict[str, str]:
     """Return the path of each attribute. It is the name, except that a bare `value` is named by its topic too."""
-    paths = {name: name for name in attributes}
+    paths = dict(zip(attributes, attributes, strict=True))
     if "value" in paths and type(topic := attributes.get("topic")) is str:
-        paths["value"] = f"{topic.replace('/', '.')}.value"
+        paths["value"] = value_path(topic)
     return paths
+
+
+def value_path(topic: str) -> str:
+    return f"{topic.replace('/', '.')}.value"
 
 
 def nested_views(attributes: Mapping[str, Any], names: Iterable[str]) -> Iterator[Mapping[str, Any]]:
@@ -43,6 +47,9 @@ def nested_views(attributes: Mapping[str, Any], names: Iterable[str]) -> Iterato
 
     A name that stands for an object or a list is null: it exists, and comparisons with it are unknown.
     """
+    if "value" not in attributes and "." not in "".join(attributes):
+        yield attributes
+        return
     views: dict[str, dict[str, Any]] = {"": {}}
     for attribute, path in paths_of(attributes).items():
         if "." not in path:

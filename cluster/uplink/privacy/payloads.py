@@ -59,7 +59,7 @@ def checked_content(
 
 def _is_revealed(document: Any, root: str, attributes: Mapping[str, Any]) -> bool:
     """Return whether the attributes have each value of a parsed payload, under the value's path."""
-    pending = [(root, document)]
+    pending = list(document) if type(document) is tuple and not root else [(root, document)]
     for path, node in pending:
         if type(node) in (tuple, list):
             prefix = f"{path}." if path else ""
@@ -93,11 +93,13 @@ class Mask:
     """Replaces each level of a topic or client id that contains one of the values, ignoring case."""
 
     def __init__(self, private_values: Iterable[Any]) -> None:
-        values = (str(value) for value in private_values if type(value) in (str, int, float))
-        self._parts = {part for value in values for part in value.casefold().split("/") if part}
+        values = [str(value) for value in private_values if type(value) in (str, int, float)]
+        self._parts = set("/".join(values).casefold().split("/")) - {""}
         self._long = [part for part in self._parts if len(part) >= PART_CHARACTERS]
 
     def __call__(self, text: str) -> str:
+        if not self._parts:
+            return text
         folded = text.casefold()
         found = [part for part in self._long if part in folded]
         if not found and self._parts.isdisjoint(folded.split("/")):

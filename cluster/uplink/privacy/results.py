@@ -29,7 +29,7 @@ from cluster.language.printer import text_of
 from cluster.language.tree import And, Not, Tree, all_of
 from cluster.messages import Definition
 from cluster.uplink.privacy.copies import TOPIC, is_named_by_data
-from cluster.uplink.privacy.names import Names, paths_of
+from cluster.uplink.privacy.names import Names, value_path
 from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.uplink.reading import Reading
 from cluster.wire.results import PUBLISHER_PREFIX, reserved_names
@@ -39,6 +39,8 @@ class Hiding(NamedTuple):
     """What the privacy rules hide, as far as it is known without a reading."""
 
     never: Tree | None
+    first_never: str | None
+    """The filter `never` when the broker started, by which the conditions skip nested and skipped values."""
     is_removed: Callable[[str], bool]
     """The test for the paths that `without` or `set` hides, and for their copies."""
     coarsened: Names
@@ -74,15 +76,20 @@ def definitions_of(config: Config) -> dict[str, Definition]:
 def with_private_input_excluded(config: Config, settings: PrivacySettings) -> Config:
     """Return the configuration in which the conditions of `results`, and their sources, skip what `never` withholds.
 
+    The narrowed filter sees only the names at the top level, so `folding.private` makes the rule test the rest.
     A condition that would have no input left stays unchanged, and `refusal_of` reports it.
     """
     definitions = definitions_of(config)
     released = {source for name in settings.results for source in _sources(name, definitions)} & definitions.keys()
     if settings.never is not None:
         allowed = Not(parse(settings.never).tree)
-        for one in released:
-            if not definitions[one].of and not _excludes(definitions[one], allowed):
+        private = dict(config.folding.private)
+        for one in sorted(one for one in released if not definitions[one].of):
+            if not _excludes(definitions[one].filter, allowed):
                 config = _narrowed(config, definitions[one], allowed)
+            if _excludes(config.definition(one).filter, allowed):
+                private[one] = settings.never
+        config = replace(config, folding=replace(config.folding, private=private))
     definitions = definitions_of(config)
     for one in released:
         if definitions[one].of:
@@ -126,8 +133,11 @@ def refusal_of(name: str, definitions: Mapping[str, Definition], hiding: Hiding)
     is_report = any(query_of(definitions[source]).show for source in sources)
     for source in sources:
         definition, query = definitions[source], query_of(definitions[source])
-        if hiding.never is not None and not definition.of and not _excludes(definition, Not(hiding.never)):
-            return f"{source!r} reads what `never` withholds; a restart excludes that, unless nothing else is left"
+        if hiding.never is not None and not definition.of:
+            allowed, first = Not(hiding.never), hiding.first_never
+            is_unchecked = is_report and not (first and _excludes(text_of(Not(parse(first).tree)), allowed))
+            if is_unchecked or not _excludes(definition.filter, allowed):
+                return f"{source!r} reads what `never` withholds; a restart excludes that, unless nothing else is left"
         keys, reported = key_needs(query), _reported(query, hiding.coarsened)
         is_per_publisher = query.per is not None and PublisherKey() in query.per.parts
         if is_per_publisher and hiding.hides_publisher:
@@ -169,7 +179,7 @@ def _paths(attribute: str, definition: Definition) -> list[str] | None:
         topics = [topic for one in tests if isinstance(one, OneOf) and not one.negated for topic in one.values]
         if attribute.endswith(".value") or not (topics or Kinds(TOPIC, ABSENT) in tests):
             return None
-        paths += (paths_of({TOPIC: topic, "value": 0})["value"] for topic in topics)
+        paths += (value_path(topic) for topic in topics if type(topic) is str)
     return paths
 
 
@@ -197,12 +207,12 @@ def _sources(name: str, definitions: Mapping[str, Definition]) -> Iterator[str]:
         names += [source for source in (definitions[one].of if one in definitions else ()) if source not in names]
 
 
-def _excludes(definition: Definition, allowed: Tree) -> bool:
-    """Return whether `allowed` is true for the condition's whole input."""
-    given = parse(definition.filter, WIDEST_LIMITS)
-    if text_of(allowed) in map(text_of, given.tree.operands if isinstance(given.tree, And) else (given.tree,)):
-        return True
+def _excludes(filter: str, allowed: Tree) -> bool:
+    """Return whether `allowed` is true for every reading that matches a filter."""
     try:
+        given = parse(filter, WIDEST_LIMITS)
+        if text_of(allowed) in map(text_of, given.tree.operands if isinstance(given.tree, And) else (given.tree,)):
+            return True
         return covers(parse(text_of(allowed), WIDEST_LIMITS).normal_form, given.normal_form)
     except FilterError:  # `never` holds for every reading
         return False

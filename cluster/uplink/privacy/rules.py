@@ -15,15 +15,17 @@ from typing import Any, Final
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
 from cluster.language.normal import ABSENT, NOTHING, AnyAtom, GeoAtom, Kinds, NormalForm
-from cluster.language.tree import EVERYTHING, Not, Tree, attributes_of
+from cluster.language.tree import EVERYTHING, Not, Tree
 from cluster.messages import Definition
 from cluster.mqtt.publishing import retained_key
 from cluster.payloads.mapping import ValueMapping
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.text import number_if_obvious
+from cluster.uplink.forms import STAMPED
 from cluster.uplink.privacy.coarsening import Coarsener, UndecidedError, interval_start_s
-from cluster.uplink.privacy.copies import TOPIC, Account, is_named_by_data, with_copies
-from cluster.uplink.privacy.names import CACHED_PATHS, Names, nested_views, paths_of
+from cluster.uplink.privacy.copies import TOPIC, Account, is_named_by_data, may_repeat, with_copies
+from cluster.uplink.privacy.names import CACHED_PATHS, Names, paths_of
+from cluster.uplink.privacy.never import Never
 from cluster.uplink.privacy.payloads import Mask, checked_content, is_json_document, is_lines
 from cluster.uplink.privacy.results import NOT_COMPUTED, Computed, Hiding, computed_of, refusal_of
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
@@ -37,6 +39,8 @@ INTERNAL_KEYS: Final = ("ngsi#writer", "ngsi#subscription#")
 """The retained publications in which the NGSI server keeps its token, and subscriptions with their credentials."""
 KEY_BYTES: Final = 16
 
+_NO_MASK: Final = Mask(())
+
 
 class Privacy:
     """The compiled rules of one version of the section `privacy`.
@@ -45,6 +49,7 @@ class Privacy:
         salt: A secret of the site, with which keys are hashed. It must stay the same across restarts.
         payloads: The broker's payload rules, which may copy values to other names, or None if they are unknown.
         conditions: The configured conditions as the broker runs them.
+        first: The rules with which the broker was started, if they are not `settings`.
 
     Attributes:
         refusals: Why the results of a condition in `results` stay on the site, by the condition's name.
@@ -56,13 +61,13 @@ class Privacy:
         salt: bytes,
         payloads: PayloadReader | None = None,
         conditions: Mapping[str, Definition] | None = None,
+        first: PrivacySettings | None = None,
     ) -> None:
         self.settings = settings
         self._salt = salt
         self._payloads, self._knows_rules = payloads or PayloadReader(), payloads is not None
         self._readings, self._raw = _tree_of(settings.readings), _tree_of(settings.raw)
-        self._never = None if settings.never is None else parse(settings.never).tree
-        self._never_names = frozenset() if self._never is None else attributes_of(self._never)
+        self._never = None if settings.never is None else Never(settings.never, self._payloads)
         self._only = None if settings.only is None else Names(settings.only, at_top=True)
         self._without = Names(settings.without)
         self._set_suffixes = tuple(f".{name}" for name in settings.set)
@@ -75,10 +80,12 @@ class Privacy:
         self._hides_publisher = any(name in self._without for name in PUBLISHER_NAMES) or (
             self._only is not None and not any(name in self._only for name in PUBLISHER_NAMES)
         )
+        self._is_only_coarsened = lru_cache(CACHED_PATHS)(lambda at: at in self._coarsened and not self._is_removed(at))
         mappings = [one.mapping for one in self._payloads.meanings if one.mapping]
         self._tests = {one: self._tests_with([one] if one else []) for one in (None, *mappings)}
         self._hiding = Hiding(
-            self._never,
+            None if self._never is None else self._never.tree,
+            (first or settings).never,
             self._tests_with(mappings)[0],
             self._coarsened,
             with_copies(self._coarsened.__contains__, mappings),
@@ -113,12 +120,12 @@ class Privacy:
         if reading.is_withdrawal:
             return Withheld("withdrawal")
         account = Account(reading, self._payloads, knows_rules=self._knows_rules)
-        included = [evaluate(self._readings, one) for one in account.readings()]
-        if not all(included):
-            return Withheld("batch" if included[0] else "readings")
-        verdicts = self._never_verdicts(account.seen)
-        if True in verdicts or None in verdicts:
-            return Withheld("never" if True in verdicts else "unknown")
+        if self.settings.readings != ALL:
+            included = [evaluate(self._readings, one) for one in account.readings()]
+            if not all(included):
+                return Withheld("batch" if included[0] else "readings")
+        if self._never is not None and (label := self._never.label(account)):
+            return Withheld(label)
         return self._changed(reading, account, NOT_COMPUTED)
 
     def local_filter(self, interest: NormalForm) -> NormalForm:
@@ -142,10 +149,6 @@ class Privacy:
             name in self._coarsened or name in self.settings.set or name in (TOPIC, "value") for name in names
         )
 
-    def _never_verdicts(self, attributes: Mapping[str, Any]) -> list[bool | None]:
-        never = self._never
-        return [] if never is None else [evaluate(never, view) for view in nested_views(attributes, self._never_names)]
-
     def _apply_to_result(self, reading: Reading) -> Leaves | Withheld:
         """Turn a condition's result into an ordinary reading. Its input was checked, so `never` may be unknown."""
         name = reading.publisher.removeprefix(PUBLISHER_PREFIX)
@@ -158,7 +161,7 @@ class Privacy:
             if one in reading.attributes:
                 reading.attributes[one] = interval_start_s(reading.attributes[one], self._interval_s)
         account = Account(reading, self._payloads, knows_rules=self._knows_rules)
-        if True in self._never_verdicts(account.seen):
+        if self._never is not None and self._never.label(account) == "never":
             return Withheld("never")
         # The key's generation is left out, so that a redefined condition replaces its former results.
         reading.key = reading.key and self._hashed(f"{name}/{reading.key.rpartition('/')[2]}")
@@ -176,13 +179,12 @@ class Privacy:
 
     def _changed(self, reading: Reading, account: Account, computed: Computed) -> Leaves | Withheld:
         """Apply the rules that change a reading."""
-        if account.is_blind and self._never is not None:
-            return Withheld("skipped")
         raw, content, meaning = reading.attributes, reading.content, account.meaning
         topic = raw.get(TOPIC)
         # The definition does not show all that a condition uses: `value`, for example, is named by each topic.
         is_removed, is_coarsened = self._tests[meaning.mapping]
-        removed, coarsened = account.named(is_removed, computed.used), account.named(is_coarsened, computed.used)
+        removed = account.named(is_removed, computed.used)
+        coarsened = account.named(is_coarsened, computed.used) if self._coarseners else set()
         if removed & computed.used or coarsened & computed.reported:
             return Withheld("derived")
         secret = (removed | coarsened) & account.seen.keys()
@@ -191,15 +193,20 @@ class Privacy:
             attributes, masked = self._changed_attributes(raw, account.seen, secret, computed)
         except UndecidedError:
             return Withheld("coarsen")
+        if account.may_copy_any:
+            hidden = (account.seen[name] for name in secret if attributes.get(name) != account.seen[name])
+            others = attributes.keys() - secret - computed.names - self.settings.set.keys() - {TOPIC}
+            if may_repeat(hidden, (attributes[name] for name in others if not name.startswith(STAMPED))):
+                return Withheld("copy")
         # A private value may also be in the part of a payload that has given no attributes.
         is_changed = not raw.items() <= attributes.items() or not secret <= raw.keys()
         is_changed |= account.is_blind and self._hides_values
         if is_changed and type(topic) is str and is_lines(whole := raw.get(meaning.value)):
             attributes = {name: one for name, one in attributes.items() if one != whole}
-        is_checked = self._has_rules and (is_changed or not evaluate(self._raw, raw))
+        is_checked = self._has_rules and (is_changed or self.settings.raw == NONE or not evaluate(self._raw, raw))
         if is_checked:
             attributes = {
-                name: one for name, one in attributes.items() if not is_json_document(one)
+                name: one for name, one in attributes.items() if type(one) is not str or not is_json_document(one)
             } | self.settings.set
         if content is not None and TOPIC not in attributes:
             content = None
@@ -228,11 +235,13 @@ class Privacy:
         Args:
             secret: The names in `seen` whose values leave coarsened or not at all.
         """
+        if not secret and self._only is None:
+            return {**raw, **self.settings.set}, _NO_MASK
         paths = paths_of(raw)
         attributes = {
             name: value
             for name, value in raw.items()
-            if (name not in secret or (paths[name] in self._coarsened and not self._is_removed(paths[name])))
+            if (name not in secret or self._is_only_coarsened(paths[name]))
             and (self._only is None or name in self._only or name in computed.names)
         }
         for coarsener in self._coarseners:
@@ -242,13 +251,13 @@ class Privacy:
                 attributes = {
                     name: one
                     for name, one in attributes.items()
-                    if name in coarsened or number_if_obvious(one) not in exact
+                    if name in coarsened or (number_if_obvious(one) if type(one) is str else one) not in exact
                 }
             attributes |= coarsened
         left = attributes | self.settings.set
-        masked = Mask(seen[name] for name in secret if left.get(name) != seen[name])
+        masked = Mask([seen[name] for name in secret if left.get(name) != seen[name]])
         levels = f"/{raw.get(TOPIC, '')}/"
-        for name, value in attributes.items() if secret else ():
+        for name, value in attributes.items():
             if type(value) is str and name in computed.keys:
                 left[name] = ", ".join(map(masked, value.split(", ")))
             elif type(value) is str and f"/{value}/" in levels:  # the topic, its captured levels, and their copies

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import product
 
 import pytest
 
@@ -72,8 +73,43 @@ def test_each_reading_of_a_batch_loses_its_own_copy(knows_rules):
     assert left.reading.attributes.keys() == {"lat", "lon", "t", "0.t", "1.t", "topic"}
 
 
-@pytest.mark.parametrize("way", [{}, {"knows_rules": False}, {"has_payload": False}], ids=str)
-@pytest.mark.parametrize("split", [False, True])
+@pytest.mark.parametrize("way", [{"split": True}, {"has_payload": False}], ids=str)
+@pytest.mark.parametrize(
+    ("values", "copies", "stays"),
+    [
+        ({"age": 21, "t": 1.5}, {"years": "age"}, True),
+        ({"age": "21", "t": 21}, {}, True),
+        ({"is_in": True}, {"home": "is_in"}, True),
+        ({"is_in": True, "on": False}, {}, True),
+        ({"age": 21, "is_in": True, "t": 22, "count": 1}, {}, False),
+        ({"power": 0, "t": 0}, {}, False),
+    ],
+)
+def test_a_reading_stays_if_unknown_payload_rules_may_have_copied_a_common_value(values, copies, stays, way):
+    rule, rules = {"attributes": copies, "split": "split" in way}, {"without": ["age", "is_in"], "coarsen": [POWER]}
+    payload = [values] * 2 if rule["split"] else values
+    for outcome in outcomes(payload, rule, rules, knows_rules=False, has_payload=rule["split"]):
+        assert outcome == Withheld("copy") if stays else isinstance(outcome, Leaves)
+
+
+@pytest.mark.parametrize("stamp", ["edge.time", "origin.time"])
+def test_the_payload_rules_of_a_forwarded_reading_are_unknown(stamp):
+    values = {"who": "Anabel", "name": "Anabel"}
+    reading = Reading(values | {"topic": "t", stamp: 1.5}, Content(payload=reading_payload(values)))
+    assert Privacy(settings(**NO_NAME), b"", PayloadReader()).apply(reading).reading.attributes.keys() == {
+        "topic",
+        stamp,
+    }
+
+
+def test_a_copy_that_has_replaced_a_value_of_the_payload_does_not_leave():
+    (left,) = outcomes({"name": "Anabel", "who": 1}, {"attributes": {"who": "name"}}, NO_NAME, knows_rules=False)
+    assert "Anabel" not in repr(left)
+
+
+@pytest.mark.parametrize(
+    ("split", "way"), [(False, {"knows_rules": False}), *product([False, True], [{}, {"has_payload": False}])], ids=str
+)
 def test_a_value_that_is_equal_by_chance_leaves(split, way):
     reading = {"age": 21, "is_in": True, "temp": 21, "on": True, "count": 1}
     for left in outcomes([reading] * 2, {"split": split}, {"without": ["age", "is_in"]}, **way):
@@ -135,6 +171,13 @@ def released(condition, rules):
 def test_a_condition_that_may_repeat_a_private_value_is_not_released(condition, rules, reason):
     refusals = released(condition, rules)[0].refusals
     assert reason in refusals["out"] if reason else not refusals
+
+
+def test_reports_stay_until_a_restart_if_never_has_become_stricter():
+    conditions = definitions_of(config_from({"conditions": {"out": "missing patient then show max(t) within 1m"}}))
+    rules = settings(results=["out"], **NO_PATIENT)
+    assert not Privacy(rules, b"", conditions=conditions, first=settings(never="exists patient or exists x")).refusals
+    assert "a restart" in Privacy(rules, b"", conditions=conditions, first=settings()).refusals["out"]
 
 
 def test_the_key_of_a_result_is_masked():

@@ -156,6 +156,25 @@ async def test_a_condition_sends_only_its_results_and_skips_private_readings(tmp
 
 
 @conversation
+async def test_a_report_lacks_the_readings_with_a_nested_or_skipped_private_value(tmp_path):
+    conditions = {"peak": "exists t then show max(t) as peak within 10 readings"}
+    rules = {"readings": "none", "results": ["peak"], "never": "exists patient"}
+    private = ['"ward": {"patient": 7}', '"patient": {"id": 7}', '"patient": nan', f'"patient": "{"x" * 70_000}"']
+    async with edge_broker(tmp_path / "city") as city, connect(city.url) as app:
+        reports = await app.subscribe("exists peak")
+        path = write(tmp_path, upstream=city.url, conditions=conditions, privacy=rules, outbox={"send": "all"})
+        async with edge(path) as home, connect(home.url) as sensor:
+            while any(one.state != "running" for one in await sensor.conditions()):
+                await asyncio.sleep(0.01)
+            await sensor.publish({"t": 39, "ward.patient": 7})
+            async with aiomqtt.Client("127.0.0.1", home.mqtt_port) as device:
+                for member in private:
+                    await device.publish("ward", f'{{"t": 39, {member}}}', qos=1)
+                await device.publish("ward", '{"t": 21}', qos=1)
+            assert (await anext(reports)).attributes["peak"] == 21
+
+
+@conversation
 async def test_a_queued_result_stays_if_never_has_become_stricter(tmp_path, unreachable):
     conditions = {"hot": "exists t then when t > 30 per room"}
     keys, lines = {"conditions": conditions, "outbox": {"send": "all"}}, []
