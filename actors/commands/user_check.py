@@ -13,7 +13,7 @@ from actors.commands.failures import CommandFailure, show_filter_error
 from actors.commands.running import run
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.config import Config
-from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.folding.subscription import read_subscription
 from cluster.language import FilterLimits, tree_of_normal
@@ -76,7 +76,7 @@ def verdicts(
 
 def _publishes(permission: Permission, payload: bytes, config: Config) -> Verdict:
     try:
-        written = permission.published(payload, payload_reader(config))
+        written = permission.published(payload, topic_reader(config))
     except NotPermittedError as error:
         reason = str(error)
         return Verdict(False, f"no: publish is {permission.publishes}" if "permission" in reason else f"no: {reason}")

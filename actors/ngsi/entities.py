@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from actors.ngsi.storage import Storage
 from actors.ngsi.subscriptions import Subscriptions
 from cluster.client.turns import Turn, in_turns
-from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.ngsi.changes import Change, Update
 from cluster.ngsi.entity import DEFAULT_TYPE, EXPIRES, Entity
 from cluster.ngsi.errors import NgsiError
@@ -54,7 +54,7 @@ class Entities:
     def __init__(self, storage: Storage, subscriptions: Subscriptions) -> None:
         self._storage = storage
         self._subscriptions = subscriptions
-        self._payloads = payload_reader(subscriptions.config)
+        self._payloads = topic_reader(subscriptions.config)
         self._services: dict[str, dict[str, Entity]] = {}
         """The entities of each service by key, oldest first."""
         self._by_id: dict[tuple[str, str], dict[str, Entity]] = {}

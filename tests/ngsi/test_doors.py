@@ -5,7 +5,9 @@ import contextlib
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
+from actors.commands.user_check import verdicts
 from cluster import connect
 from cluster.errors import RejectedError
 from cluster.ngsi.changes import Update
@@ -14,7 +16,7 @@ from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.publication import apply_as
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
-from cluster.users.document import Role
+from cluster.users.document import Role, User, UsersDocument
 from cluster.users.permission import Permission
 from cluster.users.secrets import stored_secret
 from tests.edge_broker import edge_broker
@@ -47,6 +49,19 @@ def test_an_entity_is_checked_like_any_publication(role, allowed, refused):
     assert create(allowed).alteration == "entityCreate"
     with pytest.raises(NgsiError, match="permission"):
         create(refused)
+
+
+def test_the_check_does_not_need_the_file_of_devices(tmp_path):
+    async def run():
+        async with edge_broker(tmp_path) as broker:
+            config = replace(broker.config, mqtt=replace(broker.config.mqtt, devices="elsewhere.csv"))
+            async with ngsi_api(config) as api:
+                await api.upsert("T1", n=1)
+            return config
+
+    config, users = asyncio.run(run()), UsersDocument({"r": Role(publish="all")}, {"ana": User("r")})
+    (verdict,) = verdicts(users, "ana", users.users["ana"], '{"n": 1}', None, None, config)
+    assert verdict.allowed
 
 
 def write_customers(directory, **customers):

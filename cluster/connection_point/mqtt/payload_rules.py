@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
@@ -22,3 +23,8 @@ def payload_reader(config: Config) -> PayloadReader:
     table = None if devices is None else DeviceTable(devices.key, devices.rows)
     publication_bytes = MqttSettings(packet_bytes=mqtt_limits(config).packet_bytes).publication_bytes
     return PayloadReader(rules, limits.attributes, limits.string_bytes, publication_bytes, table)
+
+
+def topic_reader(config: Config) -> PayloadReader:
+    """Return a reader for checking publications that have no MQTT payload. It does not need the file of devices."""
+    return payload_reader(replace(config, mqtt=replace(config.mqtt, devices=None)))
