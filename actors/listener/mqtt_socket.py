@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from actors.listener.client_socket import ClientSocket, SocketOwner
+from actors.listener.client_socket import READ_BYTES, ClientSocket, SocketOwner
 from cluster.loopback import is_loopback
 from cluster.wire.proxy_header import UNLISTED, begins_header
 
@@ -37,9 +37,26 @@ class MqttSocket(ClientSocket):
         self._rules = rules
         self._web: WebSocket | None = None
         self._has_begun = False
+        self._is_paused = False
+
+    def pause(self) -> None:
+        self._is_paused = True
+        super().pause()
+
+    def resume(self) -> None:
+        self._is_paused = False
+        super().resume()
+
+    def _end_rest(self) -> None:
+        if not self._is_paused:
+            self.resume()
 
     def buffer_updated(self, nbytes: int) -> None:
         """Forward the received bytes, with any WebSocket framing removed."""
+        if nbytes == READ_BYTES and self._linger is None:
+            # uvloop reads up to 32 full buffers in a row, and one buffer of tiny packets takes 20 ms.
+            super().pause()
+            asyncio.get_running_loop().call_soon(self._end_rest)
         if not self._has_begun:
             self._has_begun = True
             if self._owner.read_buffer[0] == GET:

@@ -64,7 +64,7 @@ class VisitorSockets:
         """Handle `GET /live`. A refused viewer gets the reason in the close frame."""
         # Disable compression, because aiohttp would compress the same frame again for each socket.
         websocket = web.WebSocketResponse(
-            compress=False, max_msg_size=MESSAGE_BYTES, heartbeat=PING_S, writer_limit=SEND_BUFFER_BYTES
+            compress=False, autoping=False, max_msg_size=MESSAGE_BYTES, heartbeat=PING_S, writer_limit=SEND_BUFFER_BYTES
         )
         await websocket.prepare(request)
         transport = request.transport
@@ -92,6 +92,9 @@ class VisitorSockets:
                     self._portal.ask(viewer, message.data, _now_ms())
                     self.feed.follow_pictures()
                     due.set()
+                elif message.type == WSMsgType.PING:
+                    await websocket.pong(message.data)
+                await asyncio.sleep(0)  # with `autoping`, aiohttp would answer a flood of pings without a pause
         finally:
             writer.cancel()
             del self._due[viewer]

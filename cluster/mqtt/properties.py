@@ -12,6 +12,9 @@ from cluster.mqtt import fields
 from cluster.mqtt.packets import NO_PROPERTIES, PacketType, Properties
 from cluster.mqtt.reasons import Reason, ViolationError, malformed, protocol_error
 
+REPEATED_MAX = 10_000
+"""Maximum user properties in a packet. A packet of 1 MB could have 140,000, which take 0.7 s to check."""
+
 
 class FieldType(NamedTuple):
     """The functions that read and write one data type."""
@@ -112,6 +115,8 @@ def read_properties(data: bytes, at: int, stop: int, packet: PacketType) -> tupl
             raise protocol_error(f"{row.name} is {value}")
         if row.name in _REPEATED:
             found.setdefault(row.name, []).append(value)
+            if len(found[row.name]) > REPEATED_MAX:
+                raise ViolationError(Reason.QUOTA_EXCEEDED, f"{row.name} comes more than {REPEATED_MAX:,} times")
         elif row.name in found:
             raise protocol_error(f"{row.name} comes twice")
         else:

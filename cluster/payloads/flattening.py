@@ -32,6 +32,8 @@ _VALUE_BYTES: Final = 12
 """An upper bound for an attribute's encoded size, apart from the characters of its name and string value."""
 _STEPS_PER_ATTRIBUTE: Final = 4
 _SKIPS_KEPT: Final = 16
+_CUTS_EXAMINED: Final = 4096
+"""Once a full publication has cost this many values, an object's further members are only counted."""
 _NO_SPACE: Final = "beyond the limits of a publication"
 
 
@@ -90,7 +92,7 @@ class Collector:
 
         A value is skipped if it is invalid, if its name is invalid or taken, or if the publication is full.
         """
-        found, capacity = self.found, self.capacity
+        found, capacity, members = self.found, self.capacity, iter(members)
         for key, value in members:
             if type(key) is not str and (key := key_name(key)) is None:
                 self.skip(prefix, "not named by a text or a number", has_names=True)
@@ -114,6 +116,8 @@ class Collector:
                 found[name] = value
             elif name in found or name == "topic" or name < "\1":
                 self.skip(name, "under a name that is taken or reserved")
+            elif self.cut > _CUTS_EXAMINED and len(found) >= capacity and self.copies is None:
+                self.skip(prefix, count=1 + sum(1 for _ in members))
             else:
                 is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)
                 self.skip(name, _NO_SPACE if is_sound else "broken or binary")

@@ -28,6 +28,8 @@ INT_MIN = -(2**63)
 INT_END = 2**64
 _NESTING = 16
 _KNOWN_NAMES = 4096
+_COUNTED_EXCESS = 4096
+"""How many attributes beyond the limit are validated, only to report their number."""
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -105,8 +107,14 @@ class AttributePacker:
                 raise RejectedError(f"attribute name {_shown(key)} is a {_kind(key)}; names are strings")
             name = prefix + str.__str__(key)
             if isinstance(value, Mapping):
+                if value and len(name) > NAME_BYTES:  # each member would copy it
+                    _check_name(name)
                 self._flatten(value, name + ".", depth + 1, flat)
                 continue
+            if len(flat) > self.limits.attributes + _COUNTED_EXCESS:
+                raise RejectedError(
+                    f"the publication has more than {len(flat)} attributes, the limit is {self.limits.attributes}"
+                )
             if name in flat:
                 raise RejectedError(f"attribute {_shown(name)} is given twice, once of them by nesting")
             _check_name(name)
