@@ -5,7 +5,9 @@ import contextlib
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
+from actors.commands.user_check import verdicts
 from cluster import connect
 from cluster.errors import RejectedError
 from cluster.ngsi.changes import Update
@@ -14,7 +16,7 @@ from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.publication import apply_as
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
-from cluster.users.document import Role
+from cluster.users.document import Role, User, UsersDocument
 from cluster.users.permission import Permission
 from cluster.users.secrets import stored_secret
 from tests.edge_broker import edge_broker
@@ -49,11 +51,24 @@ def test_an_entity_is_checked_like_any_publication(role, allowed, refused):
         create(refused)
 
 
+def test_the_check_does_not_need_the_file_of_devices(tmp_path):
+    async def run():
+        async with edge_broker(tmp_path) as broker:
+            config = replace(broker.config, mqtt=replace(broker.config.mqtt, devices="elsewhere.csv"))
+            async with ngsi_api(config) as api:
+                await api.upsert("T1", n=1)
+            return config
+
+    config, users = asyncio.run(run()), UsersDocument({"r": Role(publish="all")}, {"ana": User("r")})
+    (verdict,) = verdicts(users, "ana", users.users["ana"], '{"n": 1}', None, None, config)
+    assert verdict.allowed
+
+
 def write_customers(directory, **customers):
     """Write an operator, and a user for each name, given as (customer, id)."""
     roles = {
-        "operator": {"publish": "all", "receive": "all"},
-        "customer": {"publish": "all", "receive": 'customer == "{user.customer}"'},
+        "operator": {"publish": "all", "receive": "all", "past": "1d"},
+        "customer": {"publish": "all", "receive": 'customer == "{user.customer}"', "past": "1d"},
     }
     secrets = [str(stored_secret(SECRET))]
     users = {"maria": {"role": "operator", "secrets": secrets}}
@@ -69,10 +84,11 @@ def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
     async def run():
         write_customers(tmp_path, bolt=("bolt", "a"))
         async with (
-            edge_broker(tmp_path) as broker,
+            edge_broker(tmp_path, output={"path": str(tmp_path / "output"), "all": True}) as broker,
             endpoint() as hook,
             ngsi_api(broker.config) as api,
             connect(broker.url, user="bolt", password=SECRET) as bolt,
+            connect(broker.url, user="maria", password=SECRET) as operator,
         ):
             maria, live = login("maria"), await bolt.subscribe("exists id")
             previous = {"attrsFormat": "normalized", "metadata": ["previousValue"]}
@@ -81,7 +97,11 @@ def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
             await api.upsert("T1", headers=maria, customer="bolt", cargo="sand")
             assert (await hook.values("cargo", 2))[1]["metadata"]["previousValue"]["value"] == "gold"
             retained = await (await bolt.subscribe("true", initial="valid")).caught_up()
-            for one in (await anext(live), *retained):
+            replayed = [one async for one in await bolt.subscribe("true", since="1h", before="now")]
+            assert len(retained) == len(replayed) == 1
+            everything = [one async for one in await operator.subscribe("true", since="1h", before="now")]
+            assert [one.attributes.get("cargo") for one in everything] == ["gold", "sand"]
+            for one in (await anext(live), *retained, *replayed, everything[1]):
                 assert one.attributes["cargo"] == "sand"
                 assert b"gold" not in one.payload
                 assert b"ngsi.notify" not in one.payload
