@@ -39,11 +39,12 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.valid.replacing import KeyHolder, Permits
+from cluster.connection_point.valid.replacing import Permits
 from cluster.connection_point.valid.validity import Validity
 from cluster.errors import NotPermittedError
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
+from cluster.messages.valid import KeyHolder
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import Reading
 from cluster.users.names import owner_of
