@@ -11,17 +11,7 @@ import msgspec
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
 from cluster.coordinator.start_gate import StartGate
-from cluster.health import (
-    LOSSES,
-    RECENT_S,
-    STALLED_GAUGE,
-    Fault,
-    Flow,
-    broker_faults,
-    faults_of,
-    sink_flow,
-    start_faults,
-)
+from cluster.health import LOSSES, STALLED_GAUGE, Fault, Flow, broker_faults, faults_of, sink_flow, start_faults
 
 
 class HealthWatch:
@@ -34,7 +24,7 @@ class HealthWatch:
         self._lost_ms: dict[str, int] = {}
         """When each counter of LOSSES last rose."""
         self._dead_letters = 0
-        """How many recent dead letters have not been resent."""
+        """How many of the dead letters since this coordinator started have not been resent."""
         self._resent_ms: int | None = None
         """When the last of them was resent, which has made up for the earlier dead letters of sinks too."""
         self._uplink: list[Flow] = []
@@ -61,9 +51,7 @@ class HealthWatch:
 
         if self._dead_letters:
             self._dead_letters = max(self._dead_letters - rise("dead_letters_resent"), 0)
-            if self._age_s(self._lost_ms["dead_letters"]) >= RECENT_S:
-                self._dead_letters = 0
-            elif not self._dead_letters:
+            if not self._dead_letters:
                 self._resent_ms = self._shared.now_ms
                 del self._lost_ms["dead_letters"]
         self._dead_letters += rise("dead_letters")
@@ -91,7 +79,7 @@ class HealthWatch:
         shared = self._shared
         resent_s = math.inf if self._resent_ms is None else self._age_s(self._resent_ms)
         for name, row in self._sinks.answer()["sinks"].items():
-            is_recovered = not row.get("dropped") and row.get("last_loss_s", 0) >= resent_s
+            is_recovered = not (row.get("dropped") or row.get("gaps")) and row.get("last_loss_s", 0) >= resent_s
             yield sink_flow(name, row | {"last_loss_s": None} if is_recovered else row)
         for name, one in sorted(shared.stored.conditions.items()):
             if one.kind == "shared":
