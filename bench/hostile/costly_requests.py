@@ -27,6 +27,7 @@ from cluster.wire.codec import encode_frame
 
 ROLES = {
     "ana": {"publish": "missing secret", "receive": "missing secret"},
+    "eva": {"publish": "missing secret"},
     "bob": {"receive": 'tenant == "bob"'},
     "web": {"receive": "all"},
 }
@@ -134,8 +135,9 @@ def web_cases(size: int, key: str) -> Iterator[Case]:
             yield Case("web", route, f"filter {number}", [http(f"{route}?filter={quote(text)[:8000]}")])
         route = "POST /cluster/try"
         yield Case("web", route, f"filter {number}", [http(route, _json({"text": text}), console)])
-    # Last, because the user's later requests would wait behind it.
-    yield Case("web", "POST /v1/publish", "refused", [http("POST /v1/publish", _repeated(b'{"secret":1}', size // 10))])
+    # Refusals throttle their user for over a minute, and a throttled user's later requests would seem cheap.
+    refused = http("POST /v1/publish", _repeated(b'{"secret":1}', size // 10), user="eva")
+    yield Case("web", "POST /v1/publish", "refused", [refused])
     yield Case("web", "GET /live", "pings", [http("GET /live", b"", _UPGRADE), b"\x89\x80\0\0\0\0" * (size // 6)])
 
 

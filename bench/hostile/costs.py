@@ -157,6 +157,7 @@ async def measure(directory: Path, size: int, only: str, report: Any) -> None:
         "client_port": {"port": ports["client"], "shared": True, "ready_port": ports["ready"]},
         "mqtt": {"port": ports["mqtt"]},
         "metrics": {"port": ports["metrics"]},
+        "valid": {"bytes": 256 << 20},  # the entities of all cases stay
         "web": {"port": ports["web"], "api": True},
         "ngsi": {"port": ports["ngsi"], "endpoints": [endpoint]},
     }
