@@ -6,10 +6,11 @@ The first byte selects the transport: no MQTT connection starts with the `G` of 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from actors.listener.client_socket import READ_BYTES, ClientSocket, SocketOwner
+from actors.listener.client_socket import ClientSocket, SocketOwner
 from cluster.loopback import is_loopback
 from cluster.wire.proxy_header import UNLISTED, begins_header
 
@@ -17,6 +18,10 @@ if TYPE_CHECKING:
     from actors.listener.web_socket import WebSocket
 
 GET = ord("G")
+READ_BYTES = 16 << 10
+"""Maximum size of one read. It holds 2,300 of the smallest messages, which take about 50 ms under a role's filter."""
+TURN_S = 0.005
+"""After full reads have taken this long, the socket rests until the next iteration of the event loop."""
 
 
 class WebRules(NamedTuple):
@@ -38,6 +43,7 @@ class MqttSocket(ClientSocket):
         self._web: WebSocket | None = None
         self._has_begun = False
         self._is_paused = False
+        self._spent_s = 0.0
 
     def pause(self) -> None:
         self._is_paused = True
@@ -51,12 +57,25 @@ class MqttSocket(ClientSocket):
         if not self._is_paused:
             self.resume()
 
+    def get_buffer(self, sizehint: int) -> memoryview:
+        del sizehint
+        return self._owner.read_buffer[:READ_BYTES]
+
     def buffer_updated(self, nbytes: int) -> None:
-        """Forward the received bytes, with any WebSocket framing removed."""
-        if nbytes == READ_BYTES and self._linger is None:
-            # uvloop reads up to 32 full buffers in a row, and one buffer of tiny packets takes 20 ms.
+        if nbytes < READ_BYTES:
+            self._forward(nbytes)
+            return
+        # uvloop reads up to 32 full buffers in a row, however long each of them takes.
+        began_s = time.perf_counter()
+        self._forward(nbytes)
+        self._spent_s += time.perf_counter() - began_s
+        if self._spent_s >= TURN_S and self._linger is None:
+            self._spent_s = 0.0
             super().pause()
             asyncio.get_running_loop().call_soon(self._end_rest)
+
+    def _forward(self, nbytes: int) -> None:
+        """Forward the received bytes, with any WebSocket framing removed."""
         if not self._has_begun:
             self._has_begun = True
             if self._owner.read_buffer[0] == GET:

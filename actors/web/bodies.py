@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
@@ -24,7 +23,7 @@ PIECE_BYTES = 256 << 10
 """A longer list is sent in chunks, as the client reads it."""
 CONTAINERS_MAX = 100_000
 
-_STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_NOT_COUNTED = bytes(set(range(256)) - set(b'"[{'))
 
 
 class Bodies:
@@ -64,11 +63,11 @@ class Bodies:
 
 def check_containers(body: bytes) -> None:
     """Raise HttpError if a JSON text has too many objects and arrays. Each takes 40 times its size when decoded."""
-
-    def is_excessive(text: bytes) -> bool:
-        return len(text) > CONTAINERS_MAX and text.count(b"[") + text.count(b"{") > CONTAINERS_MAX
-
-    if is_excessive(body) and is_excessive(_STRING.sub(b"", body)):
+    if len(body) <= CONTAINERS_MAX or body.count(b"[") + body.count(b"{") <= CONTAINERS_MAX:
+        return
+    # Without the escapes, every second piece between quotes is outside the strings.
+    pieces = body.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_COUNTED).split(b'"')
+    if sum(map(len, pieces[::2])) > CONTAINERS_MAX:
         raise HttpError(413, "too_large", f"a request may have {CONTAINERS_MAX:,} JSON objects and arrays at most")
 
 

@@ -13,14 +13,16 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain, islice
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.payloads.binary import mentions
-from cluster.payloads.decoded import DECODED_BYTES, Batch, TooLargeError, UndecodableError
+from cluster.payloads.decoded import DECODED_BYTES, VALUES_MAX, Batch, TooLargeError, UndecodableError
 from cluster.payloads.flattening import NAME_KEYS, SENSOR_COMMUNITY_LIST, key_name, named_values
 from cluster.payloads.formats import DECODERS, binary_candidates
 from cluster.payloads.mapping import child
@@ -39,6 +41,10 @@ _Members = dict[str, msgspec.Raw]
 
 _NAMING_KEYS: Final = frozenset({*NAME_KEYS, "n", "bn"})
 _SENML_KEYS: Final = frozenset("n bn bt bu bv bs v vs vb s -6 -5 -4 -3 -2 0 2 3 4 5".split())  # noqa: SIM905
+_DESCRIBING_KEYS: Final = _NAMING_KEYS | _SENML_KEYS
+"""A list element without any of these keys is neither a named value nor a SenML record."""
+_START_BYTES: Final = 1024
+_key = itemgetter(0)
 _ESCAPED_IN_TEXT = re.compile(r"[ ,=\\]|[^\x00-\x7f]")
 
 # An object becomes a tuple of pairs, which keeps duplicate names. NaN and control characters are accepted.
@@ -58,7 +64,7 @@ def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str
     Raises:
         NotPermittedError: The payload cannot be decoded completely, and may contain one of the names.
     """
-    documents, is_json = _json_documents(to_text(payload), names)
+    documents, is_json = _json_documents(to_text(payload), names) if _may_be_json(payload) else ([], False)
     if not is_json and (encoding := json.detect_encoding(payload)) not in ("utf-8", "utf-8-sig"):
         text = payload.decode(encoding, "replace").strip(PADDING)  # as Python's parser reads it, perhaps as UTF-32
         documents += _json_documents(text, names)[0]
@@ -79,18 +85,32 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
     Raises NotPermittedError if some values are ambiguous.
     """
     if type(document) is Batch:
-        for one in document.readings:
-            add_stated(stated, (*one.values, *one.source, *[("time", one.time_s)] * bool(one.time_s)), roots, names)
-        return
+        parts = ((*one.values, *one.source, *[("time", one.time_s)] * bool(one.time_s)) for one in document.readings)
+        document = tuple(chain.from_iterable(parts))
+    # A payload may have 100,000 members and a role many names, so the members are selected once for all names.
+    keys = {*names, SENSOR_COMMUNITY_LIST, *(name[:dot] for name in names for dot in _dots(name))}
     for node in _nodes_on_paths(document, roots):
-        for name in names:
-            for value in _values_of(node, name):
-                stated.setdefault(name, []).append(value)
+        members = _members_of(node)
         if type(node) is list:
-            try:
-                add_stated(stated, resolve_pack([_last_members(one) for one in node if _is_record(one)]), (), names)
-            except TooLargeError as error:
-                raise NotPermittedError(f"permission: the payload {error}, so it cannot be checked") from None
+            described = list(_with_any_key(_objects_in(node), _DESCRIBING_KEYS))
+            if records := list(islice(_with_any_key(described, _SENML_KEYS), VALUES_MAX + 1)):
+                try:
+                    add_stated(stated, resolve_pack(list(map(_last_members, records))), (), names)
+                except TooLargeError as error:
+                    raise NotPermittedError(f"permission: the payload {error}, so it cannot be checked") from None
+            members = _members_of_list(node, described, names)
+        selected = tuple([one for one in members if one[0] in keys])
+        for name in names if selected else ():
+            for value in _values_of(selected, name):
+                stated.setdefault(name, []).append(value)
+
+
+def _may_be_json(payload: bytes) -> bool:
+    """Test a large payload by its start, because converting binary data to text takes 50 ms per megabyte."""
+    if len(payload) <= _START_BYTES:
+        return True
+    start = to_text(payload[:_START_BYTES])
+    return len(start) < 4 or start.startswith(("{", "["))  # the cut can leave up to three bytes of a character
 
 
 def _json_documents(text: str, names: Collection[str]) -> tuple[list[Any], bool]:
@@ -169,21 +189,34 @@ def _last_members(node: Any) -> Any:
     return members
 
 
-def _is_record(node: Any) -> bool:
-    """Return whether a list element has a SenML name, base field or value."""
-    return any(key in _SENML_KEYS for key, _ in _members_of(node))
+def _objects_in(elements: list[Any]) -> list[Any]:
+    """Return the elements that are objects with members."""
+    return [one for one in elements if one and (type(one) is tuple or type(one) is dict)]
+
+
+def _with_any_key(objects: Iterable[Any], keys: frozenset[str]) -> Iterator[Any]:
+    return (one for one in objects if not keys.isdisjoint(map(_key, one) if type(one) is tuple else map(key_name, one)))
+
+
+def _members_of_list(elements: list[Any], objects: list[Any], names: Iterable[str]) -> list[tuple[str, Any]]:
+    """Return the named values among a list's `objects`, and the elements whose index begins one of the names."""
+    indexed = {index: child(elements, index) for index in (name.partition(".")[0] for name in names)}
+    return [*named_values(map(_last_members, objects)), *(one for one in indexed.items() if one[1] is not None)]
+
+
+def _dots(name: str) -> list[int]:
+    return [at for at, character in enumerate(name) if character == "."]
 
 
 def _nodes_on_paths(node: Any, roots: Collection[Root]) -> Iterator[Any]:
     """Yield every object and list on the paths from the top of a payload to `roots`.
 
-    A list on such a path is treated as a batch, so its elements are searched too.
+    A list on such a path is treated as a batch. The members of all its elements are searched as one object.
     """
     yield node
-    if type(node) is list:
-        for element in node:
-            if type(element) is not list:
-                yield from _nodes_on_paths(element, roots)
+    if type(node) is list and (objects := _objects_in(node)):
+        members = [one if type(one) is tuple else _members_of(one) for one in objects]
+        yield from _nodes_on_paths(tuple(chain.from_iterable(members)), roots)
     for first, *rest in filter(None, roots):
         children = [child(node, first)] if type(node) is list else [v for key, v in _members_of(node) if key == first]
         for inner in children:
@@ -191,11 +224,7 @@ def _nodes_on_paths(node: Any, roots: Collection[Root]) -> Iterator[Any]:
 
 
 def _values_of(node: Any, name: str) -> Iterator[Any]:
-    members = _members_of(node)
-    if type(node) is list:
-        members = list(named_values(map(_last_members, node)))
-        if (element := child(node, index := name.partition(".")[0])) is not None:
-            members.append((index, element))
+    members = _members_of_list(node, _objects_in(node), [name]) if type(node) is list else _members_of(node)
     for key, value in members:
         if key == name:
             yield value
@@ -203,7 +232,7 @@ def _values_of(node: Any, name: str) -> Iterator[Any]:
             if name.startswith(f"{key}."):
                 yield from _values_of(value, name[len(key) + 1 :])
             elif key == SENSOR_COMMUNITY_LIST and type(value) is list:
-                yield from (one for key, one in named_values(map(_last_members, value)) if key == name)
+                yield from (one for key, one in _members_of_list(value, _objects_in(value), ()) if key == name)
 
 
 def with_values(
@@ -253,7 +282,7 @@ def _replace(members: _Members, name: str, value: Any) -> bool:
     found = name in members
     if found:
         members[name] = msgspec.Raw(_encode(value))
-    for dot in (at for at, character in enumerate(name) if character == "."):
+    for dot in _dots(name):
         key = name[:dot]
         if key in members and (inner := _members(members[key])) is not None:
             found |= _replace(inner, name[dot + 1 :], value)

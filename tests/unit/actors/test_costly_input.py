@@ -1,18 +1,23 @@
 """Input with very many small parts is refused or cut early, and a flood of packets is read in turns."""
 
 import asyncio
+import json
+import tracemalloc
 from unittest.mock import Mock
 
 import pytest
 
-from actors.listener.client_socket import READ_BYTES
-from actors.listener.mqtt_socket import MqttSocket, WebRules
+from actors.listener import client_socket, mqtt_socket
+from actors.listener.mqtt_socket import READ_BYTES, MqttSocket, WebRules
+from actors.web import bodies
+from actors.web.api.forms import HttpError
 from cluster.client.core.attributes import AttributePacker
 from cluster.errors import RejectedError
 from cluster.mqtt.packets import PacketType, Properties
 from cluster.mqtt.properties import REPEATED_MAX, read_properties, write_properties
 from cluster.mqtt.reasons import ViolationError
 from cluster.payloads.flattening import Collector, flattened
+from cluster.users import payload_binding
 from tests.unit.conversation import conversation
 
 
@@ -37,12 +42,50 @@ def test_user_properties_are_limited():
         read_properties(block, 0, len(block), PacketType.PUBLISH)
 
 
+@pytest.mark.parametrize("text", ["", "[{", '"[', "\\", '\\"{', '[\\\\"[\\'])
+def test_only_the_containers_outside_strings_are_counted(monkeypatch, text):
+    monkeypatch.setattr(bodies, "CONTAINERS_MAX", 4)
+    bodies.check_containers(json.dumps([{text: text}] * 3).encode())
+    with pytest.raises(HttpError):
+        bodies.check_containers(json.dumps([{text: text}] * 4).encode())
+
+
+def test_counting_containers_takes_little_memory():
+    body = b'{"a":' * 200_000
+    tracemalloc.start()
+    try:
+        with pytest.raises(HttpError):
+            bodies.check_containers(body)
+        assert tracemalloc.get_traced_memory()[1] < 10 * len(body)
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_batch_is_searched_once_for_all_its_elements(monkeypatch):
+    monkeypatch.setattr(payload_binding, "_values_of", searched := Mock(wraps=payload_binding._values_of))
+    batch = [{"a": 1}, 2, {}] * 1000 + [{"b": {"c": 3}}, {"name": "d", "value": 4}, {"n": "e", "v": 5}]
+    stated = payload_binding.stated_values(json.dumps(batch).encode(), [()], ["b.c", "d", "e", "1", "f"], [])
+    assert stated == {"b.c": [3], "d": [4], "e": [5], "1": [2]}
+    assert searched.call_count < 50
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-be", "utf-32"])
+def test_json_is_found_behind_padding_of_any_length(encoding):
+    for length in (0, *range(250, 260), *range(505, 515), *range(1018, 1028)):
+        payload = (" " * length + '\ufeff{"a":1}' + " " * 2000).encode(encoding)
+        assert payload_binding.stated_values(payload, [()], ["a"], [])["a"][0] == 1
+
+
 @pytest.mark.parametrize("is_paused", [False, True])
 @conversation
-async def test_an_mqtt_socket_rests_after_a_full_read_and_keeps_a_pause(is_paused):
+async def test_an_mqtt_socket_rests_after_its_turn_and_keeps_a_pause(is_paused, monkeypatch):
     transport = Mock(is_closing=lambda: False)
-    client = MqttSocket(Mock(read_buffer=memoryview(b"\xc0\0" * (READ_BYTES // 2))), WebRules((), 1))
+    client = MqttSocket(Mock(read_buffer=memoryview(bytes(client_socket.READ_BYTES))), WebRules((), 1))
     client.connection_made(transport)
+    monkeypatch.setattr(mqtt_socket, "TURN_S", 3600)
+    client.buffer_updated(len(client.get_buffer(-1)))
+    assert not transport.pause_reading.called
+    monkeypatch.setattr(mqtt_socket, "TURN_S", 0)
     client.buffer_updated(READ_BYTES)
     assert transport.pause_reading.called
     if is_paused:
