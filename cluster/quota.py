@@ -1,7 +1,9 @@
 """Gives each user a share of a pool that all users draw from.
 
-A user may hold at most half of what the other users leave. One user alone can therefore take half of the pool, a second
-one a quarter, and so on. Equal shares would need the number of users, and would leave most of the pool unused.
+Anybody may use a pool up to its limit, because a whole fleet may log in as one user. Beyond the limit lies a reserve of
+another quarter, for the users who hold little: those who would have at most half of what the others leave of the limit
+and the reserve together. If one user has filled the pool, a second one therefore gets an eighth, a third one a
+sixteenth, and so on. Equal shares would need the number of users, and would leave most of the pool unused.
 """
 
 from __future__ import annotations
@@ -9,24 +11,34 @@ from __future__ import annotations
 from collections import Counter
 
 
-def share_of(user: str, capacity: int, held_by_others: int) -> int:
-    """Return how much of a pool the user may hold. In a cluster without users, the user "" may hold all of it."""
-    left = max(capacity - held_by_others, 0)
-    return (left + 1) // 2 if user else left
+def with_reserve(limit: int) -> int:
+    """Return the most that all users together may hold of a pool."""
+    return limit + limit // 4
+
+
+def may_take(user: str, amount: int = 1, *, limit: int, used: int, held: int) -> bool:
+    """Return whether the user may take more of a pool. In a cluster without users, the user "" gets no reserve.
+
+    Args:
+        used: What all users hold together.
+        held: What this user holds.
+    """
+    if used + amount <= limit:
+        return True
+    return bool(user) and held + amount <= (with_reserve(limit) - (used - held) + 1) // 2
 
 
 class Quota:
     """Counts what each user holds of a pool."""
 
-    def __init__(self, capacity: int) -> None:
-        self.capacity = capacity
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
         self.used = 0
         self._held: Counter[str] = Counter()
 
     def take(self, user: str, amount: int = 1) -> bool:
         """Add `amount` to what the user holds, unless that exceeds the user's share. Return whether it was added."""
-        held = self._held[user]
-        if held + amount > share_of(user, self.capacity, self.used - held):
+        if not may_take(user, amount, limit=self.limit, used=self.used, held=self._held[user]):
             return False
         self.release(user, -amount)
         return True

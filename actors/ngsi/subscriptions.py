@@ -33,7 +33,7 @@ from cluster.ngsi.publication import SUBSCRIPTION, may_read
 from cluster.ngsi.subscription import Subscription, parse_definition
 from cluster.ngsi.syntax import date_at
 from cluster.ngsi.triggers import Trigger, Triggers
-from cluster.quota import share_of
+from cluster.quota import may_take
 from cluster.users.document import LISTED
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
@@ -163,7 +163,7 @@ class Subscriptions:
         except ConfigError as error:
             raise NgsiError(f"notification URL: {error}; see the setting ngsi.endpoints") from None
         trigger = Trigger(subscription, former)
-        self.triggers.check_capacity(trigger, self._sharer(subscription))
+        self.triggers.check_capacity(trigger)
         await self.storage.verify()
         name = self._queue_for(subscription)
         trigger.subscription = replace(subscription, queues=tuple(dict.fromkeys((name, *subscription.queues))))
@@ -175,11 +175,6 @@ class Subscriptions:
         except NgsiError:
             await self._delete_unused(trigger.subscription)
             raise
-
-    def _sharer(self, subscription: Subscription) -> str:
-        """Return the user whose share a subscription takes. An operator, who can delete any, is not limited to one."""
-        permission = self._permission_of(subscription)
-        return "" if permission is not None and _is_operator(permission) else subscription.owner
 
     def _queue_for(self, subscription: Subscription) -> str:
         """Return the queue for new notifications. A subscription that has a queue to itself keeps it, and its order."""
@@ -200,8 +195,8 @@ class Subscriptions:
         held = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
         if most is not None and held >= most:
             raise NgsiError(f"this user has {most} endpoints, the role's durable_sessions", "NoResourcesAvailable")
-        user = self._sharer(subscription)
-        if user and held >= share_of(user, self.config.durable.sessions, len(self._queues) - held):
+        user = subscription.owner
+        if user and not may_take(user, limit=self.config.durable.sessions, used=len(self._queues), held=held):
             raise NgsiError(f"this user has {held} endpoints, its share of durable.sessions", "NoResourcesAvailable")
         self._queues[name] = Queue(name, self)
         try:

@@ -20,6 +20,7 @@ from actors.web.portal.viewers import Portal
 from actors.web.site import Site
 from actors.web.sockets import VisitorSockets
 from actors.web.users import POLL_S, Visitor
+from cluster.quota import Quota
 
 
 class MapView:
@@ -33,11 +34,12 @@ class MapView:
     def __init__(self, site: Site, about: About, visitor: Visitor, first: MapView | None = None) -> None:
         settings = site.config.web
         self._viewers: Counter[str] = Counter() if first is None else first._viewers
+        self._quota: Quota = Quota(settings.viewers) if first is None else first._quota
         self._waiting: Counter[str] = Counter() if first is None else first._waiting
         self.constant: dict[str, Handler] = _constant_routes(about) if first is None else first.constant
         """The routes whose responses are the same for all users."""
         self._site, self._about, self._visitor = site, about, visitor
-        portal = self._portal = Portal(settings, about.quantities, about.hours_needed, self._viewers)
+        portal = self._portal = Portal(settings, about.quantities, about.hours_needed, self._viewers, self._quota)
         self._history = history_of(site, visitor)
         self._sockets = VisitorSockets(site, visitor, portal, self._history)
         self._history.filled = self._sockets.feed.history_filled.set

@@ -37,6 +37,7 @@ class VisitorSockets:
 
     def __init__(self, site: Site, visitor: Visitor, portal: Portal, history: History) -> None:
         self._site = site
+        self._user = visitor.user
         self._portal = portal
         self._changed = asyncio.Event()
         self.feed = Feed(site, visitor, portal, history, self._changed.set)
@@ -72,7 +73,8 @@ class VisitorSockets:
             return websocket
         try:
             transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-            await self._converse(websocket, self._portal.join(visitor_address(request, self._site.config.web)))
+            address = visitor_address(request, self._site.config.web)
+            await self._converse(websocket, self._portal.join(address, self._user))
         except RefusedError as error:
             reason = str(error).encode()[:CLOSE_REASON_BYTES].decode(errors="ignore").encode()
             with contextlib.suppress(TimeoutError):

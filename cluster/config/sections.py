@@ -179,7 +179,8 @@ class Flow(Settings, frozen=True):
 class Durable(Settings, frozen=True):
     """Durable sessions, which are stored in the data directory. Limits apply per connection point.
 
-    sessions: Maximum durable sessions. A login that would create another is refused.
+    sessions: Maximum durable sessions. A login that would create another is refused. Users who have few sessions share
+    a reserve of another quarter.
     queue_messages: Maximum notifications stored per session. One more evicts the oldest that is not in flight, which is
     counted as dropped with the reason `quota`.
     queue_bytes: Maximum bytes of notifications stored per session.
@@ -260,7 +261,7 @@ class ValidSettings(Settings, frozen=True):
     """Limits on retained publications, which are those with `valid_for`.
 
     Above a limit, they are still delivered but not retained for later subscribers. New values for retained keys may use
-    up to twice the limits.
+    up to twice the limits. Users who have few retained publications share a reserve of another quarter.
 
     publications: Maximum retained publications per connection point.
     bytes: Memory limit for retained publications, counting each as its payload plus about 400 bytes.

@@ -62,7 +62,7 @@ class WebSettings(Settings, frozen=True):
     conditions: The conditions whose alarms the map lists. null lists all that the visitor may receive.
     history: For how many days charts keep individual readings. Hourly means do not expire.
     grafana: A Grafana URL that the console links to.
-    viewers: Maximum open pages. Further ones are refused.
+    viewers: Maximum open pages. Further ones are refused. Users who have few pages share a reserve of another quarter.
     viewers_per_address: Maximum open pages per client address.
     """
 

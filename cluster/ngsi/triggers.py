@@ -14,7 +14,7 @@ from cluster.ngsi.errors import NgsiError
 from cluster.ngsi.query import Expression, Query
 from cluster.ngsi.subscription import Condition, Subscription
 from cluster.ngsi.syntax import date_at
-from cluster.quota import share_of
+from cluster.quota import may_take
 
 PER_ENTITY_MAX: Final = 500
 BY_PATTERN_MAX: Final = 1000
@@ -113,18 +113,17 @@ class Triggers:
         self.by_id: dict[str, Trigger] = {}
         self._index: dict[tuple[str, str], dict[str, Trigger]] = {}  # the entity id "" stands for patterns
 
-    def check_capacity(self, trigger: Trigger, user: str) -> None:
-        """Raise NgsiError if adding the subscription would exceed a limit, or the share of `user`."""
+    def check_capacity(self, trigger: Trigger) -> None:
+        """Raise NgsiError if adding the subscription would exceed its owner's share of a limit."""
+        user = trigger.subscription.owner
         for key in _keys(trigger):
             most, present = PER_ENTITY_MAX if key[1] else BY_PATTERN_MAX, self._index.get(key, {})
-            if len(present) < most // 2 or trigger.subscription.id in present:
+            if len(present) < most or trigger.subscription.id in present:
                 continue
-            which = f"subscriptions for the entity {key[1]}" if key[1] else "subscriptions with an idPattern"
             held = sum(one.subscription.owner == user for one in present.values())
-            if len(present) >= most:
+            if not may_take(user, limit=most, used=len(present), held=held):
+                which = f"subscriptions for the entity {key[1]}" if key[1] else "subscriptions with an idPattern"
                 raise NgsiError(f"this service has {most} {which}, the limit", "NoResourcesAvailable")
-            if held >= share_of(user, most, len(present) - held):
-                raise NgsiError(f"this user has {held} {which}, its share of {most}", "NoResourcesAvailable")
 
     def put(self, trigger: Trigger) -> None:
         """Add a subscription, or replace the one with the same id."""

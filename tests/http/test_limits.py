@@ -63,15 +63,15 @@ def test_a_key_is_measured_before_it_is_built():
 
 @conversation
 async def test_bodies_have_a_share_per_user_and_a_stream_holds_none(tmp_path, monkeypatch):
-    monkeypatch.setattr(bodies, "BODIES_BYTES", 4000)
+    monkeypatch.setattr(bodies, "BODIES_BYTES", 8000)
     set_users(tmp_path, ROLES)
     padded = b" " * 900 + b"{}"
     async with api_of(tmp_path) as api, contextlib.AsyncExitStack() as stack:
-        for _ in range(5):
+        for _ in range(10):
             stream = await stack.enter_async_context(raw_request(api.url, "GET /v1/events", login("ana"), padded))
             assert b" 200 " in await stream.readline()
-        unfinished = login("ana") | {"Content-Length": 5000}
-        await stack.enter_async_context(raw_request(api.url, "POST /v1/publish", unfinished, b" " * 1900))
+        unfinished = login("ana") | {"Content-Length": 9000}
+        await stack.enter_async_context(raw_request(api.url, "POST /v1/publish", unfinished, b" " * 7900))
         await api.post("publish", padded, user="bob")
         await api.post("publish", padded, 429, user="ana")
         await api.post("publish", padded, user="bob")
@@ -80,7 +80,9 @@ async def test_bodies_have_a_share_per_user_and_a_stream_holds_none(tmp_path, mo
 @conversation
 async def test_streams_have_a_share_per_user(tmp_path):
     set_users(tmp_path, ROLES)
-    async with api_of(tmp_path, web={"viewers": 4}) as api, api.events("ana"), api.events("ana"):
+    async with api_of(tmp_path, web={"viewers": 4}) as api, contextlib.AsyncExitStack() as stack:
+        for _ in range(4):
+            await stack.enter_async_context(api.events("ana"))
         await api.get("latest", 429, "ana")
         await api.get("latest", 200, "bob")
 

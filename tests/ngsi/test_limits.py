@@ -90,11 +90,11 @@ async def test_a_subscription_is_not_tested_on_an_entity_that_its_owner_cannot_r
 
 @conversation
 async def test_subscriptions_endpoints_and_pending_updates_have_a_share_per_user(tmp_path, monkeypatch):
-    monkeypatch.setattr(triggers, "BY_PATTERN_MAX", 6)
-    monkeypatch.setattr(server, "PENDING_BYTES", 4 * server.REQUEST_BYTES)
+    monkeypatch.setattr(triggers, "BY_PATTERN_MAX", 10)
+    monkeypatch.setattr(server, "PENDING_BYTES", 2 * server.REQUEST_BYTES)
     write_users(tmp_path, ROLES)
     async with (
-        edge_broker(tmp_path, durable={"sessions": 4}) as broker,
+        edge_broker(tmp_path, durable={"sessions": 8}) as broker,
         endpoint() as hook,
         ngsi_api(broker.config) as api,
     ):
@@ -104,11 +104,11 @@ async def test_subscriptions_endpoints_and_pending_updates_have_a_share_per_user
             reply = await api("POST /v2/subscriptions", body, **login(user))
             return "" if reply.status == 201 else reply.body["description"]
 
-        assert [await subscribe("three", path) for path in ("/a", "/b")] == ["", ""]
-        assert "2 endpoints, its share" in await subscribe("three", "/c")
-        assert await subscribe("three", "/a") == ""
-        assert "3 subscriptions with an idPattern, its share" in await subscribe("three", "/a")
-        assert [await subscribe("maria", "/a") for _ in range(3)] == [""] * 3
+        assert [await subscribe("three", f"/{path}") for path in "abcdefgh"] == [""] * 8
+        assert "8 endpoints, its share" in await subscribe("three", "/i")
+        assert [await subscribe("three", "/a") for _ in range(2)] == ["", ""]
+        assert "10 subscriptions with an idPattern, the limit" in await subscribe("three", "/a")
+        assert await subscribe("maria", "/a") == ""
         assert "the limit" in await subscribe("maria", "/a")
         body = {"id": "a", "type": "Room", "t": {"value": "x" * 2 * server.REQUEST_BYTES}}
         assert (await api("POST /v2/entities", body, **login("s1"))).status == 429

@@ -24,6 +24,7 @@ from actors.web.portal.series import HoursNeeded
 from actors.web.portal.stations import Stations
 from cluster.config import WebSettings
 from cluster.errors import RefusedError
+from cluster.quota import Quota
 
 PICTURES_MAX = 200
 """Maximum number of distinct open map queries.
@@ -46,6 +47,7 @@ class Viewer:
     """One browser's connection. `shown`, `version` and `status` record what it was last sent."""
 
     address: str
+    user: str
     shown: Picture | None = None
     version: int | None = None
     status: bytes = b""
@@ -61,7 +63,7 @@ class Viewer:
 class Portal:
     """The state of the live map: the connected browsers, their query results, and the stations' data.
 
-    `addresses` counts the viewers by address. Instances that share it share the limits on viewers.
+    `addresses` counts the viewers by address, and `quota` by user. Instances that share them share the limits.
     """
 
     def __init__(
@@ -70,6 +72,7 @@ class Portal:
         quantities: Iterable[str],
         needed: HoursNeeded,
         addresses: Counter[str] | None = None,
+        quota: Quota | None = None,
     ) -> None:
         self.needed = needed
         self.city = {quantity: Stations(needed) for quantity in quantities}
@@ -77,23 +80,26 @@ class Portal:
         self._settings = settings
         self._viewers: set[Viewer] = set()
         self._addresses: Counter[str] = Counter() if addresses is None else addresses
+        self._quota = quota or Quota(settings.viewers)
         self._numbers = itertools.count(1)
         self._status = b""
         self._completed: dict[Picture, bool] = {}
 
-    def join(self, address: str) -> Viewer:
-        """Admit a viewer. Raises RefusedError if the total or per-address viewer limit is reached."""
+    def join(self, address: str, user: str = "") -> Viewer:
+        """Admit a viewer. Raises RefusedError at the address's limit, or at the user's share of the total."""
         most, most_here = self._settings.viewers, self._settings.viewers_per_address
-        if self._addresses.total() >= most:
+        if not self._quota.take(user):
             raise RefusedError(f"the page has its limit of {most} viewers", code="limit")
         if self._addresses[address] >= most_here:
+            self._quota.release(user)
             raise RefusedError(f"the page has its limit of {most_here} viewers from your address", code="limit")
         self._addresses[address] += 1
-        self._viewers.add(viewer := Viewer(address))
+        self._viewers.add(viewer := Viewer(address, user))
         return viewer
 
     def leave(self, viewer: Viewer) -> None:
         self._viewers.remove(viewer)
+        self._quota.release(viewer.user)
         self._addresses[viewer.address] -= 1
         if not self._addresses[viewer.address]:
             del self._addresses[viewer.address]

@@ -35,7 +35,6 @@ from cluster.messages import (
     Send,
     SessionOpened,
 )
-from cluster.users.names import owner_of
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
@@ -185,7 +184,8 @@ class Login:
             raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
-        if hello.durable and self._resident_sessions.find(hello.client_id) is None and self._resident_sessions.full:
+        creates_session = hello.durable and self._resident_sessions.find(hello.client_id) is None
+        if creates_session and not self._resident_sessions.has_space_for(connection.permission.user):
             raise Refusal(
                 "durable", f"{self._durable.sessions} durable sessions live here, the limit (durable.sessions)"
             )
@@ -293,7 +293,7 @@ class Login:
             raise Refusal("too_many", f"user {user!r} has {limits.connections} connections, as many as its role allows")
         if limits.durable_sessions is None or not hello.durable or self._resident_sessions.find(hello.client_id):
             return
-        if sum(owner_of(one) == user for one in self._resident_sessions.client_ids) >= limits.durable_sessions:
+        if self._resident_sessions.count_of(user) >= limits.durable_sessions:
             raise Refusal("durable", f"user {user!r} has {limits.durable_sessions} durable sessions, the role's limit")
 
     def left(self, connection: Connection) -> None:

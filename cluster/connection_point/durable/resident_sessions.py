@@ -10,7 +10,9 @@ from collections.abc import Iterator
 from cluster.config import Config, Durable, Flow
 from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
+from cluster.quota import may_take, with_reserve
 from cluster.users.gate import Gate
+from cluster.users.names import INTERNAL_USER, owner_of
 
 
 class ResidentSessions:
@@ -37,10 +39,15 @@ class ResidentSessions:
     def client_ids(self) -> list[str]:
         return list(self._sessions)
 
-    @property
-    def full(self) -> bool:
-        """Whether the limit `durable.sessions` is reached."""
-        return len(self._sessions) >= self._config.durable.sessions
+    def count_of(self, user: str) -> int:
+        return sum(owner_of(one) == user for one in self._sessions)
+
+    def has_space_for(self, user: str) -> bool:
+        """Return whether another session is within the user's share of `durable.sessions`."""
+        limit, used = self._config.durable.sessions, len(self._sessions)
+        if user == INTERNAL_USER:  # the NGSI server holds the sessions of all its users, and applies their shares
+            return used < with_reserve(limit)
+        return used < limit or may_take(user, limit=limit, used=used, held=self.count_of(user))
 
     def restore(self, recovered: Recovered) -> list[DurableSession]:
         """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""
@@ -74,7 +81,7 @@ class ResidentSessions:
 
     def open(self, number: int, client_id: str) -> DurableSession:
         assert client_id not in self._sessions, f"{client_id} has a session"
-        assert not self.full, "more sessions than may be"
+        assert len(self._sessions) < with_reserve(self._config.durable.sessions), "more sessions than may be"
         session = DurableSession(number, client_id, self.journal, self.usage, *self._limits())
         self._sessions[client_id] = session
         return session

@@ -23,7 +23,7 @@ from cluster.interest.answers import WANTS_ALL, WANTS_NOTHING, form_of, includes
 from cluster.language import encode_normal, tree_of_normal
 from cluster.language.printer import text_of
 from cluster.messages.interest import AnnouncedSource, SourcesChanged, SourcesWanted
-from cluster.quota import share_of
+from cluster.quota import may_take
 from cluster.users.permission import Permission
 from cluster.wire.frames import Advertise, InterestChanged, InterestHeard, Refused
 
@@ -128,8 +128,7 @@ class OwnSources:
             return f"the client has {self._limits.sources:,} sources (client_limits.sources)"
         limit, total, user = self._limits.cluster_sources, len(self.by_id) + remote_sources, session.permission.user
         held = self._user_counts[user] + remote_of_user
-        # A whole fleet may share one user, so one user may reach the limit. The others then share a reserve beyond it.
-        if total >= limit and not (user and held < share_of(user, limit + limit // 4, total - held)):
+        if not may_take(user, limit=limit, used=total, held=held):
             return f"the cluster has {total:,} sources (client_limits.cluster_sources)"
         return ""
 

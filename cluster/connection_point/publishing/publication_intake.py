@@ -281,6 +281,7 @@ class PublicationIntake:
             _permits(session, keys),
             partial(_deny, session, session.instance),
             permission.limits.valid_publications,
+            login=permission.user,
             is_mqtt=publications.is_mqtt,
         )
         publications.not_kept += not_kept

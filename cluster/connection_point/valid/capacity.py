@@ -3,6 +3,8 @@
 Refusing a new value for a retained key would leave the outdated value in place. A publication with a key may therefore
 exceed the limits, up to RESERVE times, until the connection points have found out whether the key is in use. The
 publication then stays if it replaces another one anywhere in the cluster, or if it fits after all.
+
+In a cluster with users, both limits also have the reserve of `cluster/quota.py` for the users who hold little.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 from collections import Counter
 
 from cluster.config import ValidSettings
+from cluster.quota import may_take
 
 RESERVE = 2
 
@@ -21,14 +24,20 @@ class Usage:
         self.count = 0
         self.bytes = 0
         self.by_user: Counter[str] = Counter()
+        self._bytes_by_user: Counter[str] = Counter()
+        self._largest = ""
+        """The user with the most bytes, as of that user's last change."""
 
     def change(self, user: str, size: int, step: int) -> None:
         """Add (`step` 1) or subtract (`step` -1) one publication."""
         self.count += step
         self.bytes += step * size
         self.by_user[user] += step
+        self._bytes_by_user[user] += step * size
         if not self.by_user[user]:
-            del self.by_user[user]
+            del self.by_user[user], self._bytes_by_user[user]
+        elif user != self._largest and self._bytes_by_user[user] > self._bytes_by_user.get(self._largest, 0):
+            self._largest = user
 
     def user_shortage(self, user: str, most: int | None, times: int = 1) -> str | None:
         """Return why the user's role allows no further publication, or None if it does."""
@@ -36,16 +45,19 @@ class Usage:
             return f"{most} publications of this user are valid at this connection point, as its role allows"
         return None
 
-    def count_shortage(self, settings: ValidSettings, times: int = 1) -> str | None:
-        if self.count >= times * settings.publications:
-            return f"{self.count} publications are valid at this connection point, the limit is {settings.publications}"
-        return None
+    def count_shortage(self, settings: ValidSettings, user: str, times: int = 1) -> str | None:
+        if may_take(user, limit=times * settings.publications, used=self.count, held=self.by_user.get(user, 0)):
+            return None
+        return f"{self.count} publications are valid at this connection point, the limit is {settings.publications}"
 
-    def byte_shortage(self, settings: ValidSettings, size: int, times: int = 1) -> str | None:
-        if self.bytes + size > times * settings.bytes:
-            used, limit = self.bytes, settings.bytes
-            return f"the valid publications at this connection point take {used} bytes, the limit is {limit}"
-        return None
+    def byte_shortage(self, settings: ValidSettings, user: str, size: int, times: int = 1) -> str | None:
+        limit, used, by_user = times * settings.bytes, self.bytes, self._bytes_by_user
+        if user and user != self._largest:
+            # One user can exceed the limit by replacing small values with large ones, which must not cost the reserve.
+            used -= max(by_user.get(self._largest, 0) - limit, 0)
+        if may_take(user, size, limit=limit, used=used, held=by_user.get(user, 0)):
+            return None
+        return f"the valid publications at this connection point take {self.bytes} bytes, the limit is {settings.bytes}"
 
     def is_full(self, settings: ValidSettings) -> bool:
         """Return whether the count is at its limit, or less than 2 % of the bytes are free."""

@@ -124,13 +124,14 @@ class ValidPublications:
     def is_full(self) -> bool:
         return self._decided_usage.is_full(self._settings)
 
-    def add(self, key: Key, valid: Kept, user_most: int | None = None) -> str | None:
+    def add(self, key: Key, valid: Kept, user_most: int | None = None, login: str = "") -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
 
         A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
 
         Args:
             user_most: The maximum number of valid publications for the publisher's user.
+            login: The publisher's user, or "" if it has none and thus no share of its own.
         """
         if key in self._valid or key in self._withdrawn:
             return None
@@ -143,14 +144,14 @@ class ValidPublications:
             results, result_bytes = self._result_counts[kind], self._result_bytes[kind]
             if kind and (4 * results >= settings.publications or 4 * result_bytes >= settings.bytes):
                 reason = reason or f"the results of {kind} take a quarter of the room for valid publications"
-            reason = reason or usage.count_shortage(settings, times)
+            reason = reason or usage.count_shortage(settings, login, times)
         if holder is None or valid.size > self._valid[holder].size:
-            reason = reason or usage.byte_shortage(settings, valid.size, times)
+            reason = reason or usage.byte_shortage(settings, login, valid.size, times)
         if reason is None:
             self._put(key, valid)
         return reason
 
-    def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None) -> str | None:
+    def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None, login: str) -> str | None:
         """Check a pending publication against the storage limits. Return the reason to refuse it, or None.
 
         Args:
@@ -161,7 +162,8 @@ class ValidPublications:
         reason = None if is_own else usage.user_shortage(user, user_most)
         if replaced:
             return reason
-        return reason or usage.count_shortage(settings) or usage.byte_shortage(settings, self._valid[key].size)
+        size = self._valid[key].size
+        return reason or usage.count_shortage(settings, login) or usage.byte_shortage(settings, login, size)
 
     def take(self, key: Key, valid: Kept) -> None:
         """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""

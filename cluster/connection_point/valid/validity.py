@@ -206,6 +206,7 @@ class Validity:
         deny: Deny | None = None,
         user_most: int | None = None,
         *,
+        login: str = "",
         is_mqtt: bool = False,
     ) -> list[tuple[int, str]]:
         """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
@@ -215,6 +216,7 @@ class Validity:
             permits: Checks whether the publisher may replace a publication; None allows all.
             deny: Called for each publication that fails that check, or is found to exceed a limit after this call.
             user_most: The maximum number of valid publications for the publisher's user.
+            login: The publisher's user, or "" in a cluster without users.
             is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
         """
         until_us: int | None = None
@@ -229,7 +231,7 @@ class Validity:
         has_returned = False
 
         def fits(key: Key, replaced: list[KeyHolder]) -> bool:
-            why_not = self.store.shortage(key, replaced, user_most) if self.store.is_undecided(key) else None
+            why_not = self.store.shortage(key, replaced, user_most, login) if self.store.is_undecided(key) else None
             self._count_outcome(publisher, why_not)
             if why_not is not None and not has_returned:
                 not_kept.append((key[2], f"not kept as valid: {why_not}"))
@@ -248,7 +250,7 @@ class Validity:
                 if self.store.is_followed(kept.key, key):
                     continue  # a retransmission of a publication that has been replaced
             is_new = key not in self.store
-            why_not = reason or self.store.add(key, kept, user_most)
+            why_not = reason or self.store.add(key, kept, user_most, login)
             if why_not is not None or not kept.key:
                 self._count_outcome(publisher, why_not)
             if why_not is not None:

@@ -130,3 +130,15 @@ def test_limits_of_viewers_and_of_questions():
         portal.ask(viewer, ask(), 5000)
     with pytest.raises(RefusedError, match="more than 10 queries per second"):
         portal.ask(viewer, ask(), 5000)
+
+
+def test_a_user_who_fills_the_page_leaves_a_reserve_for_others():
+    portal = new_portal(viewers=8, viewers_per_address=8)
+    viewers = [portal.join("here", "ana") for _ in range(8)]
+    for address, user, reason in (("there", "ana", "8 viewers$"), ("here", "bob", "from your address")):
+        with pytest.raises(RefusedError, match=reason):
+            portal.join(address, user)
+    portal.join("there", "bob")
+    for viewer in viewers[:2]:
+        portal.leave(viewer)
+    portal.join("here", "ana")
