@@ -44,6 +44,7 @@ _SENML_KEYS: Final = frozenset("n bn bt bu bv bs v vs vb s -6 -5 -4 -3 -2 0 2 3 
 _DESCRIBING_KEYS: Final = _NAMING_KEYS | _SENML_KEYS
 """A list element without any of these keys is neither a named value nor a SenML record."""
 _START_BYTES: Final = 1024
+_FEW_MEMBERS: Final = 32
 _key = itemgetter(0)
 _ESCAPED_IN_TEXT = re.compile(r"[ ,=\\]|[^\x00-\x7f]")
 
@@ -64,7 +65,8 @@ def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str
     Raises:
         NotPermittedError: The payload cannot be decoded completely, and may contain one of the names.
     """
-    documents, is_json = _json_documents(to_text(payload), names) if _may_be_json(payload) else ([], False)
+    is_skipped = len(payload) > _START_BYTES and not _may_be_json(payload)
+    documents, is_json = _json_documents("" if is_skipped else to_text(payload), names)
     if not is_json and (encoding := json.detect_encoding(payload)) not in ("utf-8", "utf-8-sig"):
         text = payload.decode(encoding, "replace").strip(PADDING)  # as Python's parser reads it, perhaps as UTF-32
         documents += _json_documents(text, names)[0]
@@ -87,28 +89,26 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
     if type(document) is Batch:
         parts = ((*one.values, *one.source, *[("time", one.time_s)] * bool(one.time_s)) for one in document.readings)
         document = tuple(chain.from_iterable(parts))
-    # A payload may have 100,000 members and a role many names, so the members are selected once for all names.
-    keys = {*names, SENSOR_COMMUNITY_LIST, *(name[:dot] for name in names for dot in _dots(name))}
     for node in _nodes_on_paths(document, roots):
-        members = _members_of(node)
         if type(node) is list:
             described = list(_with_any_key(_objects_in(node), _DESCRIBING_KEYS))
-            if records := list(islice(_with_any_key(described, _SENML_KEYS), VALUES_MAX + 1)):
+            if records := described and list(islice(_with_any_key(described, _SENML_KEYS), VALUES_MAX + 1)):
                 try:
                     add_stated(stated, resolve_pack(list(map(_last_members, records))), (), names)
                 except TooLargeError as error:
                     raise NotPermittedError(f"permission: the payload {error}, so it cannot be checked") from None
-            members = _members_of_list(node, described, names)
-        selected = tuple([one for one in members if one[0] in keys])
-        for name in names if selected else ():
-            for value in _values_of(selected, name):
+            members = tuple(_members_of_list(node, described, names))
+        else:
+            members = node if type(node) is tuple else tuple(_members_of(node))
+        if len(members) > _FEW_MEMBERS:
+            members = _selected(members, names)
+        for name in names if members else ():
+            for value in _values_of(members, name):
                 stated.setdefault(name, []).append(value)
 
 
 def _may_be_json(payload: bytes) -> bool:
     """Test a large payload by its start, because converting binary data to text takes 50 ms per megabyte."""
-    if len(payload) <= _START_BYTES:
-        return True
     start = to_text(payload[:_START_BYTES])
     return len(start) < 4 or start.startswith(("{", "["))  # the cut can leave up to three bytes of a character
 
@@ -200,8 +200,17 @@ def _with_any_key(objects: Iterable[Any], keys: frozenset[str]) -> Iterator[Any]
 
 def _members_of_list(elements: list[Any], objects: list[Any], names: Iterable[str]) -> list[tuple[str, Any]]:
     """Return the named values among a list's `objects`, and the elements whose index begins one of the names."""
-    indexed = {index: child(elements, index) for index in (name.partition(".")[0] for name in names)}
-    return [*named_values(map(_last_members, objects)), *(one for one in indexed.items() if one[1] is not None)]
+    members = list(named_values(map(_last_members, objects))) if objects else []
+    for index in {name.partition(".")[0] for name in names if name[:1].isdigit()}:
+        if (element := child(elements, index)) is not None:
+            members.append((index, element))
+    return members
+
+
+def _selected(members: Iterable[tuple[Any, Any]], names: Collection[str]) -> tuple[tuple[Any, Any], ...]:
+    """Return the members that may hold one of the names, so that the others are not visited again for each name."""
+    keys = {*names, SENSOR_COMMUNITY_LIST, *(name[:dot] for name in names for dot in _dots(name))}
+    return tuple([one for one in members if one[0] in keys])
 
 
 def _dots(name: str) -> list[int]:
