@@ -230,7 +230,7 @@ async def test_a_forwarded_client_keeps_its_session_its_permission_and_its_addre
             (forwarded,) = cluster.point(0)._forwarded.endpoints.values()
             assert forwarded.connection.address == LOOPBACK
         await until(lambda: not cluster.point(1).parts.connections.sockets)
-        assert not cluster.point(0)._forwarded.endpoints
+        await until(lambda: not cluster.point(0)._forwarded.endpoints)
         assert not cluster.point(1)._forwarded.homes
         assert cluster.gauge(CONNECTION_POINT, "refused") == 0
 
