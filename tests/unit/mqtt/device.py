@@ -42,6 +42,7 @@ class Device:
     ) -> Device:
         """Connect and log in. The CONNACK is stored in `answer`."""
         self._reader, self._writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls)
+        self._loop = asyncio.get_running_loop()
         self.opened.append(self)
         self.send(ConnectPacket(version=self.version, client_id=client_id, **fields))
         self.answer = await self.get(ConnackPacket)
@@ -79,7 +80,7 @@ class Device:
     @classmethod
     async def close_all(cls) -> None:
         """Close all open connections at the end of a test."""
-        opened = cls.opened[:]
+        opened = [one for one in cls.opened if one._loop is asyncio.get_running_loop()]  # not an earlier test's
         cls.opened.clear()
         for device in opened:
             device._writer.close()
