@@ -529,6 +529,9 @@ class Delivery:
                     self.taken += 1
                     positions.pass_over(position)
             at, first = end, last
+        if not touched:
+            # No stream wakes up to report these, and a replay waits for the space that they take in the broker's queue.
+            self.report_at = self.taken
         return touched
 
     def notify_valid(self, frame: NotifyValid, *, counted: bool) -> set[Inbox]:
