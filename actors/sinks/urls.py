@@ -26,7 +26,7 @@ REFUSED_NETWORKS: tuple[Network, ...] = tuple(
 _NAT64 = ipaddress.ip_network("64:ff9b::/96")
 _WORD = re.compile(r"%(?:25)*[0-9A-Fa-f]{2}|[^\W_]+")
 _RUN = 6
-"""The fewest consecutive characters of a URL that identify it inside a longer word."""
+"""A word that contains this many consecutive characters of a URL counts as quoting the URL."""
 
 
 def is_refused(address: str, networks: Sequence[Network] = REFUSED_NETWORKS) -> bool:

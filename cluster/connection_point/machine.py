@@ -275,7 +275,7 @@ class ConnectionPoint:
         return is_member and not self._membership.recovering and not self.parts.login.stops
 
     def _may_end_alarms(self) -> bool:
-        """Return whether a publication would reach the durable sessions, which a start has to register again."""
+        """Return whether alarms may be ended now. After a start, durable subscriptions must be registered first."""
         parts = self.parts
         is_registering = parts.publication_intake.credit.is_held and bool(parts.changes.in_flight)
         return self._may_publish_events() and parts.availability.may_serve and not is_registering

@@ -26,7 +26,7 @@ class HealthWatch:
         self._dead_letters = 0
         """How many of the dead letters since this coordinator started have not been resent."""
         self._resent_ms: int | None = None
-        """When the last of them was resent, which has made up for the earlier dead letters of sinks too."""
+        """When all dead letters had last been resent. A sink's dead letters before that time are no loss."""
         self._uplink: list[Flow] = []
         self._uplink_heard_ms = 0
         self._idle_ms: dict[str, int] = {}

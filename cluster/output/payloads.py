@@ -25,7 +25,7 @@ def payloads_of(batch: pa.RecordBatch) -> pa.BinaryArray:
     """Return each row's attributes as an encoded publication. The batch must have the columns in `COLUMNS`."""
     counts = np.zeros(len(batch), np.int64)
     parts = []
-    # A content must be the first attribute (`has_content`), and it is the first of its row's strings.
+    # `has_content` expects the original payload as the first attribute, so the column that starts with it goes first.
     has_contents = CONTENT in batch.column("strings").keys.unique().to_pylist()
     for name in sorted(COLUMNS, key="strings".__ne__) if has_contents else COLUMNS:
         column = batch.column(name)

@@ -13,7 +13,7 @@ class Described(NamedTuple):
 
     attributes: dict[str, Value]
     shared: dict[str, set[str]]
-    """For each attribute that is not the only name of its value, the other attributes that reveal the value."""
+    """Maps an attribute to the other attributes that reveal its value. Attributes without copies are omitted."""
     skipped: int
     """The number of values that did not become attributes."""
     skips: list[tuple[str, str]]

@@ -424,7 +424,7 @@ class Uplink:
 
     @property
     def _may_send(self) -> bool:
-        """Whether there are privacy rules, a permission, and a clock that shows whether readings have expired."""
+        """Whether sending is safe: the privacy rules, the permission and, if readings expire, the time are known."""
         has_rules = self._privacy is not None and self.source.permitted is not None
         return has_rules and (self._route.expires_s is None or self.source.is_subscribed)
 

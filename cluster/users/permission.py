@@ -117,7 +117,7 @@ class Permission:
         self.results = ResultGrants(self._receive, self.receives)
         self.unrestricted_receive = self._receive == EVERYWHERE
         self.unrestricted_publish = self._rights.is_unrestricted
-        # The cluster's own clients write the reserved names, and without users nothing tells other clients from them.
+        # Internal clients may write reserved names. A cluster without users cannot distinguish them from others.
         self._markers = () if user in ("", INTERNAL_USER) else markers_of(self._rights.reserved)
 
     @property

@@ -1,4 +1,4 @@
-"""A reading has one time, whoever asks."""
+"""The single definition of the time at which a reading was taken."""
 
 from __future__ import annotations
 

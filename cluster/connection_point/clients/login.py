@@ -47,7 +47,7 @@ A refused client would back off for up to seconds, and so return long after its 
 SDK's login timeout.
 """
 OVERTAKEN_MS = 2000
-"""For how long after a client has connected a forwarded login of another process with its id is told to try again.
+"""The time after a client connects in which a forwarded login with its client id is refused as `unavailable`.
 
 Such a login may be from the client's predecessor, which has crashed since, and a takeover would end the client for
 good. A crashed process does not try again.

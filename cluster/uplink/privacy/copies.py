@@ -52,7 +52,7 @@ def with_copies(is_private: Callable[[str], bool], mappings: Iterable[ValueMappi
 
 
 def is_named_by_data(name: str) -> bool:
-    """Return whether only the reading can tell what an attribute stands for, as with `value` and `m.0.value`."""
+    """Return whether a name is generic, such as `value` or `m.0.value`, so that its meaning depends on the reading."""
     return _VALUE.fullmatch(name) is not None
 
 
