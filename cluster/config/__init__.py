@@ -6,6 +6,7 @@ machines    the settings of Ray, the lanes and the store
 web         the settings of the web interface
 ngsi        the settings of the NGSI-v2 API
 sinks       the settings of webhooks and other sinks
+pipeline    the settings of the Spark pipeline
 logs        the settings of the log
 base        the base class of all sections
 documents   convert any YAML file to typed settings, with readable errors

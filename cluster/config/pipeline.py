@@ -1,0 +1,134 @@
+"""The settings of the pipeline, which loads the matched output into Delta Lake tables."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Annotated, Literal
+
+from msgspec import Meta, field
+
+from cluster.config.base import Settings
+
+TABLES_MAX = 100
+REJECTED_SUFFIX = "_rejected"
+
+Period = Literal["1h", "1d"]
+ColumnType = Literal["double", "long", "string", "boolean"]
+Attribute = Annotated[str, Meta(min_length=1)]
+
+_NAME = re.compile(r"[a-z][a-z0-9_]{0,39}")
+_SPARK = re.compile(r"local(\[(\*|[1-9]\d*)\])?|(spark|sc)://\S+")
+
+
+class TableSettings(Settings, frozen=True):
+    """A Delta table with one row per publication, and its aggregates.
+
+    filter: The publications that the table takes, as a filter without a rule. `*` selects every reading.
+    key: The attribute that names the station or device, by which the aggregates are grouped.
+    time: The attribute with the device's timestamp.
+    columns: The types of attributes: `double`, `long`, `string` or `boolean`. Other attributes are added as they
+    appear, numbers as `double`.
+    expect: Filters by name. A row that fails one goes to the table `NAME_rejected`.
+    every: The periods of the aggregates, `1h` and `1d`, which go to the tables `NAME_1h` and `NAME_1d`.
+    timezone: The IANA time zone that defines the days of `1d`.
+    stamps: Whether a timestamp marks the `end` or the `start` of a measurement. With `end`, a reading of exactly 10:00
+    counts in the hour from 09:00.
+    publish: true also publishes each new or corrected aggregate to the broker.
+    """
+
+    filter: str = "*"
+    key: Attribute = "station"
+    time: Attribute = "time"
+    columns: dict[str, ColumnType] = {}
+    expect: dict[str, str] = {}
+    every: tuple[Period, ...] = ()
+    timezone: str = "UTC"
+    stamps: Literal["end", "start"] = "end"
+    publish: bool = False
+
+    @property
+    def selection(self) -> str:
+        """The filter in the filter language, which has no `*`."""
+        return "true" if self.filter.strip() == "*" else self.filter
+
+
+class PipelinePostgres(Settings, frozen=True):
+    """The PostgreSQL database that receives the aggregates, for Grafana.
+
+    url: The database, such as `postgresql://user@host/database`.
+    url_file: A file with the URL, for a URL with a password.
+    """
+
+    url: str | None = None
+    url_file: str | None = None
+
+
+class PipelineSettings(Settings, frozen=True):
+    """The pipeline, which loads the readings into typed Delta Lake tables with Apache Spark.
+
+    to: The location of the tables: a folder, relative to the configuration file, or an `s3://` URI.
+    spark: `local`, a standalone cluster as `spark://HOST:PORT`, or Spark Connect as `sc://HOST:PORT`. null uses
+    `SPARK_REMOTE`, or else `local`.
+    tables: The tables by name. The default is one table, `readings`, with all readings.
+    postgres: `{url: URL}` or `{url_file: FILE}`, to copy the aggregates to PostgreSQL.
+    supervised: false leaves running the pipeline to `kittiwake pipeline run`, for example on another machine.
+    interval_s: The minimum time between the starts of two rounds of loading.
+    endpoint: The address of an S3-compatible server, like `output.endpoint`.
+    region: The bucket's region, like `output.region`.
+    credentials_file: A file with the S3 credentials, like `output.credentials_file`.
+    """
+
+    to: Annotated[str, Meta(min_length=1)]
+    spark: str | None = None
+    tables: dict[str, TableSettings] = field(default_factory=lambda: {"readings": TableSettings()})
+    postgres: PipelinePostgres | None = None
+    supervised: bool = True
+    interval_s: Annotated[float, Meta(gt=0, le=3600)] = 2.0
+    endpoint: Annotated[str, Meta(pattern="^https?://[^/?#@]+/?$")] | None = None
+    region: str | None = None
+    credentials_file: str | None = None
+
+
+def aggregate_name(table: str, period: str) -> str:
+    """Return the name of a table's aggregates, such as `air_1h`."""
+    return f"{table}_{period}"
+
+
+def pipeline_errors(pipeline: PipelineSettings) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield the path below `pipeline` and the reason for each error in the settings, except in their filters."""
+    is_on_s3 = pipeline.to.startswith("s3://")
+    if "://" in pipeline.to and not re.match(r"s3://[^/?@]+(/|\?|\Z)", pipeline.to):
+        yield ("to",), "must be a folder or s3://BUCKET/PREFIX; keys belong in pipeline.credentials_file"
+    for key in () if is_on_s3 else ("endpoint", "region", "credentials_file"):
+        if getattr(pipeline, key) is not None:
+            yield (key,), "has no effect unless pipeline.to is an s3:// URI"
+    if pipeline.spark is not None and not _SPARK.fullmatch(pipeline.spark):
+        yield ("spark",), "must be local, local[CORES], spark://HOST:PORT or sc://HOST:PORT"
+    if pipeline.postgres is not None and (pipeline.postgres.url is None) == (pipeline.postgres.url_file is None):
+        yield ("postgres",), "needs exactly one of url and url_file"
+    if not 0 < len(pipeline.tables) <= TABLES_MAX:
+        yield ("tables",), f"needs 1 to {TABLES_MAX} tables; without this key there is one, with all readings"
+    for name, table in pipeline.tables.items():
+        yield from ((("tables", name, *path), reason) for path, reason in _table_errors(name, table))
+
+
+def _table_errors(name: str, table: TableSettings) -> Iterator[tuple[tuple[str, ...], str]]:
+    import zoneinfo  # slow to import
+
+    if not _NAME.fullmatch(name):
+        yield (), "a table's name has 1 to 40 lowercase letters, digits and underscores, and begins with a letter"
+    if name.endswith(("_1h", "_1d", REJECTED_SUFFIX)):
+        yield (), f"names that end in _1h, _1d or {REJECTED_SUFFIX} are reserved for the tables derived from a table"
+    if len(set(table.every)) < len(table.every):
+        yield ("every",), "lists a period twice"
+    if table.publish and not table.every:
+        yield ("publish",), "publishes the aggregates, so it needs `every`, such as every: [1h]"
+    if table.key == table.time:
+        yield ("key",), "is also the attribute with the time"
+    seen: dict[str, str] = {}
+    for column in table.columns:
+        if seen.setdefault(column.lower(), column) != column:
+            yield ("columns", column), f"differs from {seen[column.lower()]} only in case, which Delta Lake ignores"
+    if table.timezone != "UTC" and table.timezone not in zoneinfo.available_timezones():
+        yield ("timezone",), f"{table.timezone!r} is not in the time zone database, which has names like Europe/Madrid"

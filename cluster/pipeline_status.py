@@ -1,0 +1,30 @@
+"""The status of the pipeline, in a form that needs no Spark to read."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class TableStatus(msgspec.Struct, kw_only=True):
+    """The state of one table and of the tables derived from it. The counts are totals since the table was created."""
+
+    name: str
+    rows: int = 0
+    lag_rows: int = 0
+    """Rows of the log that the table has not read yet, whether or not its filter selects them."""
+    lag_s: float = 0.0
+    """How long ago the oldest of these rows was accepted. 0 if there is none."""
+    rescued: int = 0
+    """Values that went to the column `_rescued`."""
+    rejected: int = 0
+    """Rows that failed an expectation."""
+    gaps: int = 0
+    """Rows that retention deleted from the log before the table had read them."""
+    last_gap_at_s: float | None = None
+    """When the last gap was recorded, in Unix seconds."""
+    overtaken_in_s: float | None = None
+    """The time until retention deletes the oldest unread row. None if nothing is unread, or nothing expires."""
+    aggregates_lag_s: float = 0.0
+    """How long ago the oldest commit was made that the aggregates do not include yet. 0 if they are up to date."""
+    error: str = ""
+    """Why the last round failed for this table, or "" if it succeeded."""
