@@ -28,8 +28,8 @@ Ring = list[Point]
 Polygon = list[Ring]
 
 _BANDS_MAX = 64
-_RELATIVE_ERROR = 4e-16
-_UNDERFLOW = 1e-300
+RELATIVE_ERROR = 4e-16
+UNDERFLOW = 1e-300
 
 _RING = r"\(([^()]*+)\)"
 _POLYGON = r"\(\s*+\([^()]*+\)(?:\s*+,\s*+\([^()]*+\))*+\s*+\)"
@@ -72,7 +72,7 @@ def _ring_text(ring: Ring) -> str:
 def side(x1: float, y1: float, x2: float, y2: float, x: float, y: float) -> int:
     """Return 1 if (x, y) is left of the line from (x1, y1) to (x2, y2), -1 if it is right of it, and 0 if on it."""
     left, right = (x2 - x1) * (y - y1), (y2 - y1) * (x - x1)
-    if abs(left - right) > _RELATIVE_ERROR * (abs(left) + abs(right)) + _UNDERFLOW:
+    if abs(left - right) > RELATIVE_ERROR * (abs(left) + abs(right)) + UNDERFLOW:
         return 1 if left > right else -1
     if (x2 == x1 or y == y1) and (y2 == y1 or x == x1):
         return 0

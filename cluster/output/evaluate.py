@@ -278,7 +278,7 @@ def _floats_hold(predicate: Comparison | Range | Membership, values: npt.NDArray
 
 
 def _float(values: npt.NDArray[np.float64], operator: str, bound: int | float) -> Truth:
-    below, above = _doubles_around(bound)
+    below, above = doubles_around(bound)
     if operator == "<":
         return values < above
     if operator == "<=":
@@ -291,7 +291,7 @@ def _float(values: npt.NDArray[np.float64], operator: str, bound: int | float) -
     return equal if operator == "==" else ~equal
 
 
-def _doubles_around(bound: int | float) -> tuple[float, float]:
+def doubles_around(bound: int | float) -> tuple[float, float]:
     """Return the bound rounded down and rounded up to a double."""
     nearest = float(bound)
     if nearest == bound:

@@ -3,19 +3,24 @@
     spark = session("readings")
     spark.read.format("kittiwake").load("out/")                  see cluster.spark.source
     spark.readStream.format("kittiwake").load("out/")
-    read(spark, "out/", columns=["slot", "numbers"])             see cluster.spark.frames, for speed
+    read(spark, "out/", filter="no2 > 40")                       see cluster.spark.frames
     number("no2"), text("station"), flag("door")                 see cluster.spark.attributes
 
 Requires the `analytics` extra.
 
-    session       starts a local Spark session
+    session       starts a Spark session
     java          finds a suitable Java runtime
     source        the `kittiwake` data source, for batch and streaming queries
     options       the data source's options
     columns       the data source's schema
     offsets       the position of a streaming query
     partitions    divides segments among Spark tasks, and reads them
-    frames        shortcuts that create DataFrames
+    opening       opens the log for a query
+    frames        creates DataFrames
+    segments      reads segments with Spark's own Parquet reader
+    storage       a folder or an S3 prefix as Spark sees it
+    filters       translates a filter into a Spark column
+    places        translates the geo predicates
     attributes    selects an attribute as a column, regardless of its type
     jobs/         the jobs of `kittiwake analyse`
 """

@@ -8,6 +8,9 @@ The matched output stores attributes by type, so a sensor that sends 20 and then
 
 from __future__ import annotations
 
+import operator
+from collections.abc import Callable, Sequence
+
 from pyspark.sql import Column
 from pyspark.sql import functions as F
 
@@ -28,6 +31,22 @@ def text(name: str | Column) -> Column:
 def flag(name: str | Column) -> Column:
     """Return a boolean attribute as a column, null where it is missing or not a boolean."""
     return _named(F.col("flags")[name], name)
+
+
+def any_of(conditions: Sequence[Column]) -> Column:
+    """Combine boolean columns with OR. An empty list gives false."""
+    return _joined(conditions, operator.or_) if conditions else F.lit(False)
+
+
+def all_of(conditions: Sequence[Column]) -> Column:
+    """Combine boolean columns with AND. An empty list gives true."""
+    return _joined(conditions, operator.and_) if conditions else F.lit(True)
+
+
+def _joined(conditions: Sequence[Column], join: Callable[[Column, Column], Column]) -> Column:
+    """Build a balanced tree, because a long chain exceeds the nesting limit of Spark Connect's messages."""
+    half = len(conditions) // 2
+    return join(_joined(conditions[:half], join), _joined(conditions[half:], join)) if half else conditions[0]
 
 
 def _named(column: Column, name: str | Column) -> Column:

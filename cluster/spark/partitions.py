@@ -72,13 +72,6 @@ def plan_partitions(pieces: Sequence[Piece], cores: int) -> list[SegmentPartitio
     return [*found, SegmentPartition(together)] if together else found
 
 
-def in_period(options: Options, segment: Segment) -> bool:
-    """Return whether a segment may hold rows between the options `since` and `until`."""
-    is_earlier = options.since_us is not None and segment.time_last_us < options.since_us
-    is_later = options.until_us is not None and segment.time_first_us >= options.until_us
-    return not (is_earlier or is_later)
-
-
 def read_partition(partition: SegmentPartition, schema: pa.Schema, options: Options) -> Iterator[pa.RecordBatch]:
     """Yield an input partition's rows as non-empty batches with the given schema.
 

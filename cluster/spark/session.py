@@ -1,31 +1,40 @@
-"""Starts a local Spark session configured for the matched output.
+"""Starts a Spark session configured for the matched output: locally, on a cluster, or through Spark Connect.
 
-Differences from Spark's defaults:
+The session timezone is UTC, and Parquet timestamps are microseconds instead of INT96, as in the matched output. If this
+module starts the JVM, it also departs from Spark's defaults in that:
 
-* the web UI is off, and all sockets listen on loopback only;
-* the driver has 1 GiB of memory, and only errors are logged;
-* the session timezone is UTC, and Parquet timestamps are microseconds instead of INT96, as in the matched output;
-* there are two shuffle partitions per core, because 200 tasks are pure overhead for small inputs;
-* Python workers use this interpreter and this copy of the `cluster` package.
+* the web UI is off, the driver has 1 GiB of memory, and only errors are logged;
+* with a master on this machine, all sockets listen on loopback only, and there are two shuffle partitions per core,
+  because 200 tasks are pure overhead for small inputs;
+* local Python workers use this interpreter and this copy of the `cluster` package.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sys
 import warnings
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
+from weakref import WeakSet
 
+import pyspark
+from pyspark import SparkConf, SparkContext
 from pyspark.sql import SparkSession
 
 import cluster
-from cluster.spark.java import Java, find_java, java_home
-from cluster.spark.source import MatchedOutput
+from cluster.errors import SparkError
+from cluster.loopback import is_loopback
+from cluster.spark.java import Java, find_java, java_home, release_of
 
 LOOPBACK = "127.0.0.1"
 JAVA_OPTIONS = "spark.driver.extraJavaOptions"
+SOURCE_SINCE = (4, 2)
+"""The first Spark release whose Python data sources can limit a micro-batch."""
+QUERY_SETTINGS = {"spark.sql.session.timeZone": "UTC", "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS"}
 
 FEW_ROWS = 300_000
 SETTINGS_FOR_FEW = {
@@ -36,63 +45,135 @@ SETTINGS_FOR_FEW = {
 }
 """Spark settings for batch queries below FEW_ROWS rows, where code generation takes longer than it saves."""
 
+_registered: WeakSet[SparkSession] = WeakSet()
 
-def session(app: str, *, java: str | None = None, **conf: object) -> SparkSession:
-    """Return a local Spark session with the `kittiwake` data source registered. The caller must stop it.
+
+def session(app: str, *, master: str | None = None, java: str | None = None, **conf: object) -> SparkSession:
+    """Return a Spark session, with the `kittiwake` data source registered if Spark supports it. The caller stops it.
 
     If this process already has a session, it is returned with the modifiable settings of `conf` applied.
 
     Args:
+        master: `local`, a master's URL such as `spark://host:7077`, or a Spark Connect URL, `sc://host:15002`. Defaults
+            to the one that spark-submit, SPARK_REMOTE or spark-defaults.conf gives, and else to `local`.
         java: The Java runtime for a new session; see `find_java`.
         conf: Spark settings that override the defaults, as in `session("x", **{"spark.driver.memory": "4g"})`.
 
     Raises:
-        SparkError: No usable Java runtime was found.
+        SparkError: No usable Java runtime was found, or Spark Connect's client is not installed.
     """
     given = {name: _text(value) for name, value in conf.items()}
-    active = SparkSession.getActiveSession()
-    if active is not None:
-        for name, value in given.items():
-            if active.conf.isModifiable(name):
-                active.conf.set(name, value)
-        return register(active)
-    found = find_java(java)
-    settings = {**_defaults(), **given}
-    settings[JAVA_OPTIONS] = " ".join([*_java_options(found), given.get(JAVA_OPTIONS, "")]).strip()
-    builder = SparkSession.builder.appName(app)
-    for name, value in settings.items():
-        builder = builder.config(name, value)
-    with java_home(found) as home, _variables(_launch_environment(home)), _unwarned():
-        started = builder.getOrCreate()
-    return register(started)
+    spark = SparkSession.getActiveSession()
+    if spark is None:
+        master = master or given.pop("spark.remote", None) or given.get("spark.master")
+        remote = master if master else os.environ.get("SPARK_REMOTE")
+        if remote and remote.startswith("sc://"):
+            spark, given = _connect(app, remote), QUERY_SETTINGS | given
+        else:
+            spark, given = _start(app, master, java, given), {}
+    for name, value in given.items():
+        if spark.conf.isModifiable(name):
+            spark.conf.set(name, value)
+    return register(spark) if has_source(spark) else spark
 
 
 def register(spark: SparkSession) -> SparkSession:
     """Register the `kittiwake` data source with an existing session, and return the session.
 
     The session's Python workers must be able to import `cluster`.
+
+    Raises:
+        SparkError: Spark is too old for the data source.
     """
-    with _unwarned():
-        spark.dataSource.register(MatchedOutput)
+    if not has_source(spark):
+        raise SparkError(
+            f"streams and the `kittiwake` data source need Spark 4.2 or later, and this is Spark {spark.version} with "
+            f"pyspark {pyspark.__version__}; `cluster.spark.read` and `kittiwake pipeline` work from Spark 3.5"
+        )
+    if spark not in _registered:  # Spark warns about every repetition
+        from cluster.spark.source import MatchedOutput
+
+        with _unwarned():
+            spark.dataSource.register(MatchedOutput)
+        _registered.add(spark)
     return spark
 
 
-def _defaults() -> dict[str, str]:
-    cores = os.cpu_count() or 1
-    return {
-        "spark.master": f"local[{cores}]",
-        "spark.driver.host": LOOPBACK,
-        "spark.driver.bindAddress": LOOPBACK,
+def has_source(spark: SparkSession) -> bool:
+    """Return whether both pyspark and the server are new enough for the `kittiwake` data source."""
+    return min(release_of(pyspark.__version__), release_of(spark.version)) >= SOURCE_SINCE
+
+
+def is_local(spark: SparkSession) -> bool:
+    """Return whether the session's tasks run on this machine, in the driver's JVM."""
+    return ".connect." not in type(spark).__module__ and _is_local(spark.conf.get("spark.master") or "")
+
+
+def _is_local(master: str) -> bool:
+    return master.partition("[")[0] == "local"
+
+
+def _connect(app: str, url: str) -> SparkSession:
+    try:
+        with _unwarned():
+            return SparkSession.builder.appName(app).remote(url).getOrCreate()
+    except ImportError as error:
+        raise SparkError(f"Spark Connect needs more packages; run `pip install 'pyspark[connect]'`: {error}") from error
+
+
+def _start(app: str, master: str | None, java: str | None, given: dict[str, str]) -> SparkSession:
+    """Start a classic session, whose driver is this process's JVM."""
+    with ExitStack() as starting:
+        if "PYSPARK_GATEWAY_PORT" in os.environ:  # spark-submit has started the JVM, and its settings come first
+            SparkContext._ensure_initialized()
+            submitted = SparkConf()
+            settings = {name: value for name, value in QUERY_SETTINGS.items() if not submitted.contains(name)} | given
+        else:
+            found = find_java(java)
+            master = master or _configured_master() or "local"
+            settings = _defaults(master) | given
+            settings[JAVA_OPTIONS] = " ".join([*_java_options(found), given.get(JAVA_OPTIONS, "")]).strip()
+            home = starting.enter_context(java_home(found))
+            starting.enter_context(_variables(_launch_environment(home, master)))
+        if master is not None:  # for Spark, `local` means a single core
+            settings["spark.master"] = f"local[{os.cpu_count() or 1}]" if master == "local" else master
+        builder = SparkSession.builder.appName(app)
+        for name, value in settings.items():
+            builder = builder.config(name, value)
+        with _unwarned():
+            return builder.getOrCreate()
+
+
+def _configured_master() -> str | None:
+    """Return the master that Spark would take from the environment or from spark-defaults.conf."""
+    if found := re.search(r"--master[ =]+['\"]?([^\s'\"]+)", os.environ.get("PYSPARK_SUBMIT_ARGS", "")):
+        return found[1]
+    folder = os.environ.get("SPARK_CONF_DIR") or Path(os.environ.get("SPARK_HOME") or pyspark.__path__[0], "conf")
+    with suppress(OSError):
+        defaults = Path(folder, "spark-defaults.conf").read_text(encoding="utf-8", errors="replace")
+        if found := re.search(r"^\s*spark\.master[\s=:]+(\S+)", defaults, re.MULTILINE):
+            return found[1]
+    return None
+
+
+def _is_on_this_machine(master: str) -> bool:
+    return _is_local(master) or is_loopback(urlsplit(master.partition(",")[0]).hostname or "")
+
+
+def _defaults(master: str) -> dict[str, str]:
+    settings = QUERY_SETTINGS | {
         "spark.driver.memory": "1g",
         "spark.ui.enabled": "false",
         "spark.ui.showConsoleProgress": "false",
-        "spark.sql.session.timeZone": "UTC",
-        "spark.sql.shuffle.partitions": str(2 * cores),
         "spark.sql.execution.arrow.pyspark.enabled": "true",
-        "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS",
         "spark.sql.streaming.metricsEnabled": "false",
-        "spark.executorEnv.PYTHONPATH": _python_path(),
     }
+    if _is_on_this_machine(master):  # executors on other machines must be able to connect to the driver
+        settings["spark.driver.host"] = settings["spark.driver.bindAddress"] = LOOPBACK
+        settings["spark.sql.shuffle.partitions"] = str(2 * (os.cpu_count() or 1))
+    if _is_local(master):
+        settings["spark.executorEnv.PYTHONPATH"] = _python_path()
+    return settings
 
 
 def _java_options(java: Java) -> list[str]:
@@ -103,14 +184,13 @@ def _java_options(java: Java) -> list[str]:
     return options
 
 
-def _launch_environment(home: Path) -> dict[str, str]:
-    return {
-        "JAVA_HOME": str(home),
-        "SPARK_LOCAL_IP": LOOPBACK,
-        "PYSPARK_PYTHON": sys.executable,
-        "PYSPARK_DRIVER_PYTHON": sys.executable,
-        "PYTHONPATH": _python_path(),
-    }
+def _launch_environment(home: Path, master: str) -> dict[str, str | None]:
+    # With SPARK_REMOTE, Spark would refuse the master that the caller has chosen.
+    variables = {"JAVA_HOME": str(home), "SPARK_REMOTE": None, "PYTHONPATH": _python_path()}
+    if _is_on_this_machine(master):
+        variables["SPARK_LOCAL_IP"] = LOOPBACK
+        variables["PYSPARK_PYTHON"] = variables["PYSPARK_DRIVER_PYTHON"] = sys.executable
+    return variables
 
 
 def _python_path() -> str:
@@ -128,17 +208,21 @@ def _unwarned() -> Iterator[None]:
 
 
 @contextmanager
-def _variables(values: Mapping[str, str]) -> Iterator[None]:
+def _variables(values: Mapping[str, str | None]) -> Iterator[None]:
     before = {name: os.environ.get(name) for name in values}
-    os.environ.update(values)
+    _set_variables(values)
     try:
         yield
     finally:
-        for name, value in before.items():
-            if value is None:
-                os.environ.pop(name, None)
-            else:
-                os.environ[name] = value
+        _set_variables(before)
+
+
+def _set_variables(values: Mapping[str, str | None]) -> None:
+    for name, value in values.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
 
 
 def _text(value: object) -> str:

@@ -13,7 +13,6 @@ Requires Spark 4.2 or later.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterator, Sequence
 from functools import cached_property
@@ -30,16 +29,14 @@ from pyspark.sql.streaming.datasource import (
 from pyspark.sql.types import StructType
 
 from cluster.errors import SparkError
-from cluster.output.adopting import seal_ended_at
 from cluster.output.errors import OffsetsGoneError
-from cluster.output.reader import Log, open_log
+from cluster.output.reader import Log
 from cluster.spark import offsets
 from cluster.spark.columns import arrow_schema, spark_schema
 from cluster.spark.offsets import LOG, Position
+from cluster.spark.opening import check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
-from cluster.spark.partitions import Piece, SegmentPartition, gone, in_period, plan_partitions, read_partition
-
-_log = logging.getLogger(__name__)
+from cluster.spark.partitions import Piece, SegmentPartition, gone, plan_partitions, read_partition
 
 
 class MatchedOutput(DataSource):
@@ -188,20 +185,3 @@ def _offsets_in(log: Log, position: Position) -> offsets.Offsets:
     found = offsets.from_json(position)
     offsets.check_log(log, position.get(LOG), found)
     return found
-
-
-def open_sealed(path: str) -> Log:
-    """Open the log, first converting a stopped cluster's write-ahead files to Parquet. Raises OutputError."""
-    for slot, reason in seal_ended_at(path).failed.items():
-        _log.warning("%s: slot %d: unsealed rows cannot be read: %s", path, slot, reason)
-    return open_log(path)
-
-
-def check_lost(options: Options, log: Log, slot: int, first: int, stop: int) -> None:
-    """Raise SparkError if offsets in [first, stop) were lost to corruption, unless failOnDataLoss is false."""
-    for one in log.lost(slot):
-        if one.first < stop and one.last >= first and options.fail_on_data_loss:
-            raise SparkError(
-                f"slot {slot}: offsets {one.first} to {one.last} were lost to damage of {one.file}; "
-                "option failOnDataLoss=false skips the lost rows"
-            )

@@ -22,7 +22,7 @@ from msgspec import Meta
 CONTENT = "\0content"
 
 _PACKED = CONTENT.encode()
-_PLAIN, _RETAINED, _BINARY, _PROPERTIES = 0x40, 1, 2, 4
+_PLAIN, _RETAINED, BINARY, PROPERTIES = 0x40, 1, 2, 4
 CONTINUED = f"{CONTENT}1"
 PLAIN_HEADS = {f"{qos}{chr(_PLAIN | mark)}": (qos, bool(mark)) for qos in range(3) for mark in (0, _RETAINED)}
 """Maps the two-character header of the common case (UTF-8 payload, no properties) to (qos, retain)."""
@@ -80,9 +80,9 @@ def payload_attributes(
         text = payload.decode()
     except UnicodeDecodeError:
         text = b64encode(payload).decode()
-        marks |= _BINARY
+        marks |= BINARY
     if properties:
-        marks |= _PROPERTIES
+        marks |= PROPERTIES
         text = f"{properties}\n{text}"
     text = "012"[qos] + chr(marks) + text
     if 4 * len(text) <= string_bytes or (text.isascii() and len(text) <= string_bytes):
@@ -104,10 +104,10 @@ def take_content(attributes: dict[str, Any]) -> Content | None:
     try:
         qos, marks, text = int(text[0]), ord(text[1]), text[2:]
         content = Content()
-        if marks & _PROPERTIES:
+        if marks & PROPERTIES:
             written, _, text = text.partition("\n")
             content = _decode_properties(written)
-        payload = b64decode(text) if marks & _BINARY else text.encode()
+        payload = b64decode(text) if marks & BINARY else text.encode()
         return msgspec.structs.replace(content, payload=payload, qos=min(qos, 2), retain=bool(marks & _RETAINED))
     except (ValueError, IndexError, TypeError, RecursionError):
         return None

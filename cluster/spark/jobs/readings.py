@@ -8,8 +8,6 @@ Readings are assigned to hours and days by the column `moment`. If timestamps ma
 
 from __future__ import annotations
 
-from functools import reduce
-
 import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -17,7 +15,7 @@ from pyspark.sql import functions as F
 from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, STAMPS, TIME_OFFSET
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
-from cluster.spark.attributes import number, text
+from cluster.spark.attributes import any_of, number, text
 from cluster.timestamps import EARLIEST
 from cluster.wire.origin import ORIGIN_CLUSTER
 from cluster.wire.results import SCOPE_ATTRIBUTE
@@ -189,8 +187,3 @@ def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[
 def not_ahead(frame: DataFrame, time: str, ahead_s: int) -> DataFrame:
     """Drop the rows whose column `time` is more than `ahead_s` in the future."""
     return frame.where(F.col(time) <= F.current_timestamp() + F.make_dt_interval(secs=F.lit(ahead_s)))
-
-
-def any_of(conditions: list[Column]) -> Column:
-    """Combine boolean columns with OR. An empty list gives false."""
-    return reduce(lambda left, right: left | right, conditions, F.lit(False))

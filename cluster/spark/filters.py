@@ -1,0 +1,159 @@
+"""Translates a subscription filter into a Spark column that selects exactly the rows that the matcher would.
+
+SQL has the same three-valued logic, with null for unknown. Each attribute is in only one of the log's maps, so a
+predicate is the first non-null of its tests on the maps. Numbers are compared as in `cluster/output/evaluate.py`:
+Spark's own comparison of an integer with a double would round the integer.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+
+from pyspark.sql import Column, DataFrame
+from pyspark.sql import functions as F
+
+from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.language import tree
+from cluster.language.denormalise import tree_of_normal
+from cluster.language.filter import Filter, parse
+from cluster.language.normal import conjunctions_naming
+from cluster.language.patterns import split_like
+from cluster.language.tree import Scalar, Tree
+from cluster.output.evaluate import doubles_around
+from cluster.spark.attributes import all_of, any_of
+from cluster.spark.places import inside
+from cluster.wire.reserved import RECORD_ATTRIBUTES
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, SHARED_PREFIX
+
+_OPERATORS = {"==": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+_MAPS = {"number": ("numbers", "integers"), "string": ("strings",), "bool": ("flags",)}
+
+
+def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
+    """Return whether a subscription with this filter would receive a row of the log. The column is never null.
+
+    This is the Spark version of `cluster.output.subscribed.subscribed_rows`.
+
+    Args:
+        rows: The rows that the column is for. A circle or a polygon runs one query on them; see `places.py`.
+
+    Raises:
+        FilterError: The text is not a valid filter.
+    """
+    parsed = parse(filter) if isinstance(filter, str) else filter
+    publisher = F.col("publisher")
+    asking = conjunctions_naming(parsed.normal_form, NAME_ATTRIBUTE)
+    asked = F.lit(bool(asking))
+    if 0 < len(asking) < len(parsed.normal_form):
+        asked = truth(tree_of_normal(asking) or tree.EVERYTHING, rows)
+    is_record = (publisher == SERVER_CLIENT_ID) & any_of([_exists(name) for name in sorted(RECORD_ATTRIBUTES)])
+    is_private = publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX) | is_record
+    return _is_true(truth(parsed.tree, rows) & ~is_private & (~publisher.startswith(PUBLISHER_PREFIX) | asked))
+
+
+def is_result() -> Column:
+    """Return whether a row was computed from readings, so that a table or a job that reads it would count twice."""
+    return F.col("strings")[SCOPE_ATTRIBUTE].isNotNull()
+
+
+def truth(node: Tree, rows: DataFrame) -> Column:
+    """Return a filter's three-valued result for each of the rows: true, false, or null for unknown."""
+    if isinstance(node, tree.And | tree.Or):
+        return (all_of if isinstance(node, tree.And) else any_of)([truth(one, rows) for one in node.operands])
+    if isinstance(node, tree.Not):
+        return ~truth(node.operand, rows)
+    if isinstance(node, tree.IsNotTrue):
+        return ~_is_true(truth(node.operand, rows))
+    if isinstance(node, tree.GeoPredicate):
+        return inside(node, rows)
+    name = node.attribute
+    if isinstance(node, tree.Comparison):
+        return ~_compare(name, "==", node.value) if node.operator == "!=" else _compare(name, node.operator, node.value)
+    if isinstance(node, tree.Range):
+        return _compare(name, ">=", node.low) & _compare(name, "<=", node.high)
+    if isinstance(node, tree.Membership):
+        return _member(name, node.values)
+    if isinstance(node, tree.StringMatch):
+        return _match(F.col("strings")[name], node.operator, node.text)
+    if node.kind in ("exists", "missing"):
+        return _exists(name) if node.kind == "exists" else ~_exists(name)
+    return _is_null(name) if node.kind == "null" else _is_of(name, node.kind)
+
+
+def _is_true(condition: Column) -> Column:
+    return F.coalesce(condition, F.lit(False))
+
+
+def _is_of(name: str, kind: str) -> Column:
+    return any_of([F.col(column)[name].isNotNull() for column in _MAPS[kind]])
+
+
+def _is_null(name: str) -> Column:
+    return F.array_contains("nulls", F.lit(name))
+
+
+def _exists(name: str) -> Column:
+    return any_of([*(_is_of(name, kind) for kind in _MAPS), _is_null(name)])
+
+
+def _integer(value: int) -> Column:
+    """Return an exact literal. A value outside the 64-bit integers becomes the nearest one that is also outside."""
+    return F.lit(str(min(max(value, tree.INTEGER_LOWEST - 1), tree.INTEGER_HIGHEST + 1))).cast("decimal(20,0)")
+
+
+def _compare(name: str, sign: str, value: Scalar) -> Column:
+    holds = _OPERATORS[sign]
+    if isinstance(value, bool | str):
+        compared: Column = holds(F.col("flags" if isinstance(value, bool) else "strings")[name], F.lit(value))
+        return compared
+    if sign == "==":
+        return _member(name, (value,))
+    below, above = doubles_around(value)
+    double, integer = (above, math.ceil(value)) if sign in ("<", ">=") else (below, math.floor(value))
+    floats = F.col("numbers")[name]
+    # In Spark, NaN is greater than every number.
+    return F.coalesce(holds(floats, double) & ~F.isnan(floats), holds(F.col("integers")[name], _integer(integer)))
+
+
+def _member(name: str, values: tuple[Scalar, ...]) -> Column:
+    tests = []
+    for column, kind in (("flags", bool), ("strings", str)):
+        if same := [one for one in values if isinstance(one, kind)]:
+            tests.append(F.col(column)[name].isin(same))
+    if numbers := [one for one in values if not isinstance(one, bool | str)]:
+        # Adding zero turns -0.0 into 0.0, which the hash set of a long list would distinguish.
+        doubles = [F.lit(float(one) + 0.0) for one in numbers if float(one) == one]
+        integers = [_integer(int(one)) for one in numbers if int(one) == one]
+        for found, listed in ((F.col("numbers")[name] + 0.0, doubles), (F.col("integers")[name], integers)):
+            tests.append(found.isin(listed) if listed else F.when(found.isNotNull(), False))
+    return F.coalesce(*tests)
+
+
+def _match(value: Column, operation: str, text: str) -> Column:
+    if operation == "starts_with":
+        return value.startswith(text)
+    if operation == "ends_with":
+        return value.endswith(text)
+    if operation == "contains":
+        return value.contains(text)
+    return value.rlike(rf"(?s)\A{_like_regex(text) if operation == 'like' else _topic_regex(text)}\z")
+
+
+def _escaped(text: str) -> str:
+    return "".join(rf"\x{{{ord(character):x}}}" for character in text)
+
+
+def _like_regex(pattern: str) -> str:
+    """Match each inner piece at its first position only. Spark's own LIKE can backtrack for minutes."""
+    first, *others = ("".join("." if one is None else _escaped(one) for one in piece) for piece in split_like(pattern))
+    return first + "".join(f"(?>.*?{piece})" for piece in others[:-1]) + (f".*{others[-1]}" if others else "")
+
+
+def _topic_regex(pattern: str) -> str:
+    levels = pattern.split("/")
+    guard = r"(?!\$)" if pattern[0] in "+#" else ""
+    if pattern == "#":
+        return f"{guard}.*"
+    fixed = "/".join("[^/]*+" if level == "+" else _escaped(level) for level in levels if level != "#")
+    return guard + fixed + ("(?:/.*)?" if levels[-1] == "#" else "")

@@ -1,0 +1,62 @@
+"""Reads the log's segments with Spark's own Parquet reader, which needs nothing installed on the executors.
+
+The driver takes the list of files from the manifest, because the folder also contains uncommitted and replaced ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeVar
+
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+
+from cluster.output.errors import OffsetsGoneError
+from cluster.output.manifest import Segment
+from cluster.output.reader import Log
+from cluster.spark.attributes import any_of
+from cluster.spark.columns import spark_schema
+from cluster.spark.storage import SparkStorage
+
+ATTEMPTS = 5
+
+_Result = TypeVar("_Result")
+
+
+def read_segments(storage: SparkStorage, segments: Sequence[Segment]) -> DataFrame:
+    """Return all rows of the segments as they are stored, and the column `date`."""
+    return storage.read([one.path for one in segments], spark_schema(), base="")
+
+
+def read_ranges(storage: SparkStorage, log: Log, ranges: Mapping[int, tuple[int, int]]) -> DataFrame:
+    """Return the rows with offsets in [first, stop) of each slot, as `read_segments` does.
+
+    Raises:
+        OffsetsGoneError: Retention has deleted some of the rows.
+    """
+    segments, wanted = [], []
+    for slot, (first, stop) in ranges.items():
+        if first >= stop:
+            continue
+        if first < log.slots()[slot].first:
+            raise OffsetsGoneError(slot, first, log.slots()[slot].first)
+        segments += log.segments(slot, first, stop)
+        wanted.append((F.col("slot") == slot) & F.col("offset").between(first, stop - 1))
+    return read_segments(storage, segments).where(any_of(wanted))
+
+
+def replanning(log: Log, action: Callable[[], _Result]) -> _Result:
+    """Call `action`, which reads the log, and call it again if it fails after a segment has left the manifest.
+
+    Compaction and retention delete files under running queries. The manifest shows whether that can be the cause,
+    whereas the exception differs between Spark versions and file systems. The action must be safe to repeat.
+    """
+    for _ in range(ATTEMPTS - 1):
+        listed = {one.path for one in log.segments()}
+        try:
+            return action()
+        except Exception:
+            log.refresh()
+            if all(log.disk.size(path) >= 0 for path in listed - {one.path for one in log.segments()}):
+                raise
+    return action()
