@@ -44,7 +44,7 @@ def read_segment(
         FileNotFoundError: The segment's file does not exist.
         OutputError: The file does not match the manifest.
     """
-    file = _opened(_whole(disk, segment), segment)
+    file = _opened(checked_bytes(disk, segment), segment)
     needed = None if filter is not None else columns
     if 0 < segment.memory < TABLE_BYTES:
         with _decoding(segment):
@@ -74,7 +74,7 @@ def read_batches(
         filter: A pyarrow expression over the scalar columns (`schema.PLAIN`). Also used to skip row groups.
         offsets: The range of offsets to read, or None for all.
     """
-    data = _whole(disk, segment)
+    data = checked_bytes(disk, segment)
     return _batches(data, segment, columns or SCHEMA.names, filter, rows_max, offsets)
 
 
@@ -83,7 +83,7 @@ def scan_batches(
 ) -> Iterator[pa.RecordBatch]:
     """Like `read_batches`, but attribute names may stay dictionary-encoded, which is faster to decode and to search."""
     # Segments of unknown decoded size are read in small batches and joined, which needs plain names.
-    file = _opened(_whole(disk, segment), segment, _NAMES if segment.step else None)
+    file = _opened(checked_bytes(disk, segment), segment, _NAMES if segment.step else None)
     return _in_range(file, segment, columns, rows_max, offsets)
 
 
@@ -190,7 +190,7 @@ def _decoding(segment: Segment) -> Iterator[None]:
         raise OutputError(f"cannot be decoded: {error}", file=segment.path) from error
 
 
-def _whole(disk: Disk, segment: Segment) -> bytes:
+def checked_bytes(disk: Disk, segment: Segment) -> bytes:
     """Read a segment's file. Raises OutputError if its size or checksum differs from the manifest."""
     data = disk.read(segment.path)
     if len(data) != segment.bytes:

@@ -11,6 +11,8 @@ Requires the `analytics` extra.
     session       starts a Spark session
     java          finds a suitable Java runtime
     source        the `kittiwake` data source, for batch and streaming queries
+    writer        the data source's stream writer
+    publishing    publishes rows to the broker without duplicates
     options       the data source's options
     columns       the data source's schema
     offsets       the position of a streaming query

@@ -24,7 +24,7 @@ from cluster.output.evaluate import doubles_around
 from cluster.spark.attributes import all_of, any_of
 from cluster.spark.places import inside
 from cluster.wire.reserved import RECORD_ATTRIBUTES
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, SHARED_PREFIX
+from cluster.wire.results import DERIVED_ATTRIBUTE, NAME_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, SHARED_PREFIX
 
 _OPERATORS = {"==": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _MAPS = {"number": ("numbers", "integers"), "string": ("strings",), "bool": ("flags",)}
@@ -54,7 +54,7 @@ def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
 
 def is_result() -> Column:
     """Return whether a row was computed from readings, so that a table or a job that reads it would count twice."""
-    return F.col("strings")[SCOPE_ATTRIBUTE].isNotNull()
+    return _is_of(SCOPE_ATTRIBUTE, "string") | _is_of(DERIVED_ATTRIBUTE, "string")
 
 
 def truth(node: Tree, rows: DataFrame) -> Column:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -35,12 +35,18 @@ class Options:
     """The ID of the log to which `starting_offsets` refers, if it is given."""
 
 
-def read_options(given: Mapping[str, str]) -> Options:
-    """Parse the data source's options, whose names are case-insensitive. Raises SparkError if one is invalid."""
+def by_lower_name(given: Mapping[str, str], known: Sequence[str]) -> dict[str, str]:
+    """Return the options by their lower-case names. Raises SparkError for unknown ones."""
     by_name = {name.lower(): value for name, value in given.items()}
-    unknown = sorted(set(by_name) - {name.lower() for name in OPTIONS})
+    unknown = sorted(set(by_name) - {name.lower() for name in known})
     if unknown:
-        raise SparkError(f"unknown option {unknown[0]}; there are {', '.join(OPTIONS)}")
+        raise SparkError(f"unknown option {unknown[0]}; there are {', '.join(known)}")
+    return by_name
+
+
+def read_options(given: Mapping[str, str]) -> Options:
+    """Parse the options of a read. Raises SparkError if one is invalid."""
+    by_name = by_lower_name(given, OPTIONS)
     path = by_name.get("path", "")
     if not path:
         raise SparkError("give the folder of the matched output: load(path), or option path")

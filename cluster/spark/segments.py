@@ -11,6 +11,7 @@ from typing import TypeVar
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
+from cluster.output.decoding import checked_bytes
 from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
 from cluster.output.reader import Log
@@ -24,8 +25,16 @@ _Result = TypeVar("_Result")
 
 
 def read_segments(storage: SparkStorage, segments: Sequence[Segment]) -> DataFrame:
-    """Return all rows of the segments as they are stored, and the column `date`."""
-    return storage.read([one.path for one in segments], spark_schema(), base="")
+    """Return all rows of the segments as they are stored, and the column `date`.
+
+    Raises:
+        OutputError: A segment is corrupt. Files that only the cluster downloads are left to S3's own checksums.
+    """
+    rows = storage.read([one.path for one in segments], spark_schema(), base="")
+    if (local := storage.local_disk()) is not None:
+        for one in segments:  # Spark would not notice a changed bit, and this takes a fraction of its own time
+            checked_bytes(local, one)
+    return rows
 
 
 def read_ranges(storage: SparkStorage, log: Log, ranges: Mapping[int, tuple[int, int]]) -> DataFrame:

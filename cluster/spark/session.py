@@ -118,7 +118,7 @@ def _connect(app: str, url: str) -> SparkSession:
         with _unwarned():
             return SparkSession.builder.appName(app).remote(url).getOrCreate()
     except ImportError as error:
-        raise SparkError(f"Spark Connect needs more packages; run `pip install 'pyspark[connect]'`: {error}") from error
+        raise SparkError(f"Spark Connect needs more packages; install kittiwake[connect]: {error}") from error
 
 
 def _start(app: str, master: str | None, java: str | None, given: dict[str, str]) -> SparkSession:

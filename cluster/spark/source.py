@@ -8,7 +8,7 @@ micro-batch is a range of offsets per slot, whose rows compaction never changes.
 same batch, and an idempotent sink (Spark's file sink, Delta Lake) gets each row exactly once.
 
 Rows lost to retention or corruption fail the query, unless failOnDataLoss is false. See `options.py` for all options.
-Requires Spark 4.2 or later.
+Requires Spark 4.2 or later, and this package on the executors. `writer.py` is the way back to the broker.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from cluster.spark.offsets import LOG, Position
 from cluster.spark.opening import check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
 from cluster.spark.partitions import Piece, SegmentPartition, gone, plan_partitions, read_partition
+from cluster.spark.writer import StreamWriter
 
 
 class MatchedOutput(DataSource):
@@ -56,6 +57,9 @@ class MatchedOutput(DataSource):
 
     def streamReader(self, schema: StructType) -> DataSourceStreamReader:
         return StreamReader(self.checked, schema)
+
+    def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:
+        return StreamWriter(self.options, schema)
 
 
 class BatchReader(DataSourceReader):

@@ -112,6 +112,12 @@ class SparkStorage:
         shutil.rmtree(self._copy(folder))
         return written
 
+    def local_disk(self) -> LocalDisk | None:
+        """Return the folder in which the driver finds the files that Spark reads, if there is one."""
+        if isinstance(self.disk, LocalDisk):
+            return self.disk
+        return LocalDisk(self._copy("")) if self.uses_copies else None
+
     def _location(self) -> tuple[str, dict[str, str]]:
         """Return the URI by which Spark knows the storage, and the Hadoop settings that it needs."""
         if isinstance(self.disk, LocalDisk):

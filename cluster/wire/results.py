@@ -24,6 +24,11 @@ SCOPE_ATTRIBUTE: Final = "condition_scope"
 
 Its value identifies the receive filter that restricted the rule's input.
 """
+DERIVED_ATTRIBUTE: Final = "kittiwake.result"
+"""The name of the attribute that marks a result of Spark, and names its table or query. No table or analysis reads it.
+
+It is not reserved, unlike SCOPE_ATTRIBUTE: it grants nothing, and affects only the publication that has it.
+"""
 PER_ATTRIBUTE: Final = CONTENT
 """The name of a hidden attribute that lists the attributes common to all inputs of a condition's result.
 

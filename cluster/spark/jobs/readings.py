@@ -8,6 +8,8 @@ Readings are assigned to hours and days by the column `moment`. If timestamps ma
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -16,9 +18,9 @@ from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TI
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import any_of, number, text
+from cluster.spark.filters import is_result
 from cluster.timestamps import EARLIEST
 from cluster.wire.origin import ORIGIN_CLUSTER
-from cluster.wire.results import SCOPE_ATTRIBUTE
 
 COLUMNS = ("slot", "offset", "time_accepted", "numbers", "integers", "strings")
 
@@ -62,13 +64,13 @@ def own_time(columns: ReadingColumns) -> Column:
     written = F.trim(F.col("strings")[columns.time])
     written = F.regexp_replace(written, r"^(\d{4})[/.](\d\d?)[/.]", "$1-$2-")
     written = F.regexp_replace(written, r"(:\d\d(?:\.\d+)?[+-]\d\d)(\d\d)$", "$1:$2")
-    counted = F.when(written.rlike(r"^\d{9,}(\.\d+)?$"), written.try_cast("double"))
+    counted = F.when(written.rlike(r"^\d{9,}(\.\d+)?$"), written.cast("double"))
     micros = F.coalesce(
         _micros(F.col("integers")[columns.time]), _micros(F.coalesce(F.col("numbers")[columns.time], counted))
     )
     return F.coalesce(
         F.timestamp_micros(F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros)),
-        F.when(written.rlike(ISO), written.try_cast("timestamp")),
+        F.when(written.rlike(ISO), F.try_to_timestamp(written)),
     )
 
 
@@ -76,7 +78,8 @@ def _micros(value: Column) -> Column:
     """Convert a Unix time to microseconds, inferring its unit from its magnitude. Null if it is no timestamp."""
     size = F.abs(value)
     scaled = F.when(size < 1e11, value * 1_000_000).when(size < 1e14, value * 1_000).when(size < 1e17, value)
-    return F.when(size >= COUNTER_MAX, F.round(scaled.otherwise(value / 1_000)).try_cast("bigint"))
+    # The upper bound keeps the cast from overflowing. Spark 3.5 has no `Column.try_cast`.
+    return F.when((size >= COUNTER_MAX) & (size < 1e21), F.round(scaled.otherwise(value / 1_000)).cast("bigint"))
 
 
 def event_time(columns: ReadingColumns) -> Column:
@@ -153,15 +156,16 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
     return not_ahead(found, "moment", columns.ahead_s)
 
 
-def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[str, Column]) -> DataFrame:
+def quantities(columns: ReadingColumns, maps: Sequence[str] = ("numbers", "integers")) -> Column:
+    """Return the names of a publication's readings: the one that it names, or else its attributes in these maps."""
     named = F.col("strings")[columns.quantity]
     passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others, *STAMPS)
-    numeric = F.array_union(F.map_keys("numbers"), F.map_keys("integers"))
-    names = F.when(named.isNotNull(), F.array(named)).otherwise(
-        F.array_except(numeric, F.array(*map(F.lit, passed_over)))
-    )
-    # Exclude publications emitted by conditions, which repeat or aggregate readings and would count twice.
-    whole = log.where(F.col("strings")[SCOPE_ATTRIBUTE].isNull()).select(
+    found = F.array_except(F.concat(*map(F.map_keys, maps)), F.array(*map(F.lit, passed_over)))
+    return F.when(named.isNotNull(), F.array(named)).otherwise(found)
+
+
+def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[str, Column]) -> DataFrame:
+    whole = log.where(~is_result()).select(
         "slot",
         "offset",
         text(columns.station).alias("station"),
@@ -170,7 +174,7 @@ def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[
         time.alias("time"),
         *(column.alias(name) for name, column in more.items()),
         *("numbers", "integers"),
-        names.alias("names"),
+        quantities(columns).alias("names"),
     )
     within = moment(F.col("time"), columns)
     flat = whole.select(

@@ -1,0 +1,54 @@
+"""Publishes computed rows back to the broker, so that a batch that is repeated after a crash is delivered once.
+
+The broker accepts each (client ID, instance, sequence) once. The instance is derived from the batch's name and the
+sequence is the row's position, so a repeated batch must have the same rows in the same order.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Iterable, Iterator
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+
+from cluster.client.blocking import connect_sync
+from cluster.wire.results import DERIVED_ATTRIBUTE
+
+
+def publish_rows(rows: Iterable[pa.RecordBatch], url: str, *, name: str, batch: str, **connection: Any) -> int:
+    """Publish each row with its columns as attributes, and return the number of rows. Needs no Spark session.
+
+    A timestamp becomes Unix seconds, a date ISO text, and NaN or an infinity null.
+
+    Args:
+        name: The value of the attribute `kittiwake.result`, which keeps the rows out of all tables and analyses.
+        batch: Identifies these rows permanently among all batches with this name.
+        connection: Arguments of `connect_sync`. The `client_id` defaults to `spark-NAME`.
+
+    Raises:
+        RejectedError: A row is invalid, or the user may not publish it.
+        KittiwakeError: The broker cannot be reached, or refuses the login.
+    """
+    instance = int.from_bytes(hashlib.sha256(f"{name}\0{batch}".encode()).digest()[:8]) >> 1
+    with connect_sync(url, instance=instance, **{"client_id": f"spark-{name}", **connection}) as client:
+        return client.publish_many(_publications(rows, name))
+
+
+def _publications(rows: Iterable[pa.RecordBatch], name: str) -> Iterator[dict[str, Any]]:
+    for batch in rows:
+        for row in batch.to_pylist():
+            yield {column: _attribute(value) for column, value in row.items()} | {DERIVED_ATTRIBUTE: name}
+
+
+def _attribute(value: object) -> object:
+    if isinstance(value, datetime):
+        return value.replace(tzinfo=value.tzinfo or UTC).timestamp()
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, Decimal):
+        return int(value) if value.as_tuple().exponent == 0 else float(value)
+    return None if isinstance(value, float) and not math.isfinite(value) else value
