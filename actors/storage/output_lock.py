@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 from actors.storage.locks import UNSUPPORTED
 from cluster.config import Config
-from cluster.output.disk import LocalDisk
+from cluster.output.disk import LocalDisk, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.running_lock import join
 
@@ -21,6 +21,7 @@ def join_output(config: Config) -> ExitStack:
     With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
     """
     try:
+        _set_permissions(config)
         if config.store.url is None and config.output_folder is not None:
             return join(LocalDisk(config.output_folder))
         from actors.storage.output_storage import open_storage
@@ -32,3 +33,11 @@ def join_output(config: Config) -> ExitStack:
         if error.errno in UNSUPPORTED:
             reason += ": the data directory must be on a file system that has locks"
         raise OutputError(reason, file=f"output.path {config.output.path}") from error
+
+
+def _set_permissions(config: Config) -> None:
+    place = config.output_folder or config.output.path or ""
+    if config.output_folder is not None or str(place).startswith("file://"):
+        disk = open_disk(place)
+        assert isinstance(disk, LocalDisk)
+        disk.set_group_readable(config.output.group_readable)

@@ -26,6 +26,7 @@ from cluster.config.listeners import (
 from cluster.config.logs import LogSettings
 from cluster.config.machines import LaneSettings, RaySettings, StoreSettings
 from cluster.config.ngsi import NgsiSettings
+from cluster.config.pipeline import PipelineSettings
 from cluster.config.sinks import Sink
 from cluster.config.web import WebSettings
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
@@ -376,6 +377,8 @@ class OutputSettings(Settings, frozen=True):
     `~/.aws/credentials` or the machine's role.
     backlog_bytes: While object storage is unavailable, each exit point keeps up to this many bytes of rows in the
     store. Above this size, acknowledgements wait, so that publishers stop.
+    group_readable: true lets the group of a local output's files read them, for Spark executors that run under another
+    account. Only its owner can enter the data directory, so the path should be a `file:///` URI outside it.
     """
 
     path: str | None = None
@@ -393,6 +396,7 @@ class OutputSettings(Settings, frozen=True):
     backlog_bytes: Positive = 256 << 20
     budget_bytes: Positive | None = None
     payloads: bool = False
+    group_readable: bool = False
 
     @property
     def is_remote(self) -> bool:
@@ -426,6 +430,8 @@ class Config(Settings, frozen=True):
     {of: OTHER, filter: FILTER then RULE}`.
     sinks: Webhooks, PostgreSQL tables and Kafka topics that receive what a filter matches, by name: `NAME: {filter:
     FILTER, webhook: {url: URL}}`.
+    pipeline: Loads the readings into Delta Lake tables with Spark: `{to: FOLDER}`. It makes `output.all` default to
+    true. Without `output.path`, the output is written to `output`, and kept for 7 days or up to 8 GiB.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -453,6 +459,7 @@ class Config(Settings, frozen=True):
     sinks: dict[str, Sink] = {}
     ngsi: NgsiSettings = NgsiSettings()
     log: LogSettings = LogSettings()
+    pipeline: PipelineSettings | None = None
 
     @property
     def mqtt_listeners(self) -> dict[str, MqttListener]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -21,6 +22,9 @@ from cluster.files import sync_folder
 
 if TYPE_CHECKING:
     from cluster.output.remote_disk import RemoteDisk
+
+GROUP_MARK = "_group_readable"
+"""While this file exists in a local log's folder, every process that adds a file lets the group read it."""
 
 
 class File(Protocol):
@@ -95,6 +99,13 @@ class _LocalFile:
         os.close(self._descriptor)
 
 
+def _let_group_read(path: Path, readable: bool) -> None:
+    with contextlib.suppress(FileNotFoundError):  # another process may have deleted it
+        mode, bits = stat.S_IMODE(path.stat().st_mode), 0o050 if path.is_dir() else 0o040
+        if (wanted := mode | bits if readable else mode & ~bits) != mode:
+            path.chmod(wanted)
+
+
 class LocalDisk:
     """A local folder, or a mounted one with POSIX semantics."""
 
@@ -113,10 +124,27 @@ class LocalDisk:
     def _open(self, path: str, flags: int) -> File:
         full = self.root / path
         try:
-            return _LocalFile(full, flags)
+            file = _LocalFile(full, flags)
         except FileNotFoundError:
             self._make(full.parent)
-            return _LocalFile(full, flags)
+            file = _LocalFile(full, flags)
+        if (self.root / GROUP_MARK).exists():
+            for one in (Path(path), *Path(path).parents):
+                _let_group_read(self.root / one, True)
+        return file
+
+    def set_group_readable(self, readable: bool) -> None:
+        """Grant or withdraw the group's permission to read all present and future files."""
+        mark = self.root / GROUP_MARK
+        if readable:
+            self._make(self.root)
+            mark.touch()
+        elif not mark.exists():
+            return
+        for one in (self.root, *self.root.rglob("*")):
+            _let_group_read(one, readable)
+        if not readable:
+            mark.unlink(missing_ok=True)
 
     def _make(self, folder: Path) -> None:
         """Create a folder and its parents durably, by syncing the parent of each new folder."""
