@@ -38,6 +38,12 @@ if TYPE_CHECKING:
 TERMINAL_S, LOG_S = 0.5, 10.0
 """Seconds between progress updates on a terminal, and in a log."""
 
+SUPERSEDED = {
+    "store": "each batch adds a file per station; `kittiwake pipeline` keeps a typed table in few files",
+    "series": "readings later than --watermark are left out; `kittiwake pipeline` corrects the past with them",
+}
+"""What the jobs that the pipeline replaces print when they start with --follow."""
+
 limits_option = click.option(
     "--limits",
     "limits_path",
@@ -66,7 +72,7 @@ def analyse() -> None:
     \b
     kittiwake analyse series --input OUT --to results
     kittiwake analyse exceedances --input OUT --to results --timezone Europe/Madrid
-    kittiwake analyse store --input OUT --to lake --follow
+    kittiwake analyse topk --input OUT --to results --follow
     kittiwake analyse report --input OUT --to results
     """
 
@@ -80,6 +86,7 @@ def store(delta: bool, **given: Any) -> None:
     """Load the output into a table organised by day and station, each row exactly once.
 
     A late reading is stored under the day on which it was measured. The next run resumes where the last one stopped.
+    Each batch adds a file per station: for a live stream, use `kittiwake pipeline`.
     """
     given["until_caught_up"] = not given["follow"]
     _run("store", given, delta=delta)
@@ -230,7 +237,8 @@ def make_report(source: Input, folder: Path, options: JobOptions, title: str | N
     with _analytics(), _signals() as stopped, spark_session("kittiwake analyse report", memory, rows) as spark, show:
         stopped.cancels(spark)
         with running.watched(spark, show):
-            return job.write_report(partial(source.read, spark), options, folder, title, show.say_first)
+            read = partial(source.read, spark)
+            return source.replanning(lambda: job.write_report(read, options, folder, title, show.say_first))
 
 
 def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
@@ -248,6 +256,10 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
         source = input_of(given, rows if streaming else None)
         there = seal_input(source)
         assert not given, f"unused options: {sorted(given)}"
+        if streaming and "failOnDataLoss" in source.options and (missed := running.overtaken(source, name, folder)):
+            click.echo(f"{name}: skipping {plural(missed, 'row')} that retention has deleted", err=True)
+        if endless and name in SUPERSEDED:
+            click.echo(f"{name}: {SUPERSEDED[name]}", err=True)
         show = _Line(name)
         few = None if streaming else there
         with _signals() as stopped, spark_session(f"kittiwake analyse {name}", memory, few) as spark, show:
@@ -266,9 +278,11 @@ def _run(name: str, given: dict[str, Any], **chosen: Any) -> None:
             else:
                 stopped.cancels(spark)
                 with running.watched(spark, show):
-                    log = source.read(spark, running.columns_of(name))
                     notes = []
-                    written = running.run_batch(name, log, options, folder, notes.append)
+                    read = partial(source.read, spark, running.columns_of(name))
+                    written = source.replanning(lambda: running.run_batch(name, read(), options, folder, notes.append))
+        if name == "series":
+            notes += running.JOBS[name].left_out(folder)
         for note in notes:
             click.echo(f"{name}: {note}", err=True)
         if streaming:
@@ -293,7 +307,13 @@ def seal_input(source: Input) -> int | None:
     from cluster.output.reader import open_log
 
     report_sealed(seal_ended_at(source.path))
-    return sum(one.rows for one in open_log(source.path).segments()) if source.format == "kittiwake" else None
+    if source.format != "kittiwake":
+        return None
+    log = open_log(source.path)
+    for slot in log.slots() if "failOnDataLoss" in source.options else ():
+        for lost in log.lost(slot):
+            click.echo(f"slot {slot}: skipping the damaged offsets {lost.first} to {lost.last}", err=True)
+    return sum(one.rows for one in log.segments())
 
 
 def _describe(source: Input, streams: dict[str, Progress]) -> str:
@@ -408,9 +428,9 @@ def _handlers_kept() -> Iterator[None]:
     That handler calls the JVM even while another call is in progress, and raises KeyboardInterrupt. No setting disables
     it, and restoring our handler afterwards would leave it active for several seconds.
     """
-    from pyspark.core import context
+    from pyspark import SparkContext
 
-    module = vars(context)
+    module = vars(sys.modules[SparkContext.__module__])  # Spark 4 has moved it
     before = module["signal"]
     module["signal"] = SimpleNamespace(SIGINT=signal.SIGINT, signal=lambda number, handler: None)
     try:

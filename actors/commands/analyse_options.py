@@ -75,6 +75,9 @@ input_options = options(
     click.option(
         "--memory", default="2g", show_default=True, metavar="SIZE", help="Spark's memory, such as 512m or 4g."
     ),
+    click.option(
+        "--skip-lost", is_flag=True, help="Continue after rows that retention has deleted or that are damaged."
+    ),
 )
 
 follow_options = options(
@@ -143,6 +146,8 @@ def input_of(given: dict[str, Any], batch_rows: int | None) -> Input:
             raise click.UsageError("--filter needs --format kittiwake")
         parse(text)  # report a bad filter before Spark starts
         chosen["filter"] = text
+    if given.pop("skip_lost") and kind == "kittiwake":
+        chosen["failOnDataLoss"] = "false"
     if batch_rows is not None and kind == "kittiwake":
         chosen["maxOffsetsPerTrigger"] = str(batch_rows)
     return Input(path=_locate(given.pop("source"), given.pop("config_path"), kind), format=kind, options=chosen)

@@ -106,7 +106,11 @@ def has_source(spark: SparkSession) -> bool:
 
 def is_local(spark: SparkSession) -> bool:
     """Return whether the session's tasks run on this machine, in the driver's JVM."""
-    return ".connect." not in type(spark).__module__ and _is_local(spark.conf.get("spark.master") or "")
+    return not is_connect(spark) and _is_local(spark.conf.get("spark.master") or "")
+
+
+def is_connect(spark: SparkSession) -> bool:
+    return ".connect." in type(spark).__module__
 
 
 def _is_local(master: str) -> bool:

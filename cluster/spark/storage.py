@@ -121,9 +121,9 @@ class SparkStorage:
     def _location(self) -> tuple[str, dict[str, str]]:
         """Return the URI by which Spark knows the storage, and the Hadoop settings that it needs."""
         if isinstance(self.disk, LocalDisk):
-            return f"file://{self.disk.root.resolve()}", {}
+            return spark_path(self.disk.root), {}
         if self.uses_copies:
-            return f"file://{self._copy('')}", {}
+            return spark_path(self._copy("")), {}
         if not isinstance(self.disk, S3Disk):
             raise UnreachableError(f"{self.disk}: a Spark cluster can use only a shared folder or S3")
         return f"s3a://{self.disk.root}", hadoop_settings(self.disk)
@@ -159,6 +159,11 @@ class SparkStorage:
                 reason = "it was deleted, or the folder does not have the same path on all of Spark's machines"
                 raise SparkError(f"{self.disk}: Spark does not find a file: {reason}") from error
             raise
+
+
+def spark_path(path: Path) -> str:
+    """Return a local path as Hadoop's URI, because a cluster has another working directory and default file system."""
+    return f"file://{path.resolve()}"
 
 
 def _null(name: str, kind: Any) -> str:

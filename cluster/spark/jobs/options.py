@@ -63,6 +63,8 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 def folder_of(to: str | Path) -> Path:
     """Create the results folder if needed, and return its path. Raises ConfigError."""
+    if "://" in str(to):
+        raise ConfigError(f"--to: {to} is not a folder; `kittiwake pipeline` writes tables to S3")
     path = Path(to)
     try:
         path.mkdir(parents=True, exist_ok=True)

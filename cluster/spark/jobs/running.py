@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from py4j.protocol import Py4JError
@@ -20,13 +20,18 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.streaming.query import StreamingQuery
 
 from cluster.errors import SparkError
+from cluster.output.reader import open_log
 from cluster.spark import frames, offsets
 from cluster.spark.jobs import delay, exceedances, interest, series, store, tables, topk
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import TIMES, Times, count_times
 from cluster.spark.jobs.tables import Stream
+from cluster.spark.segments import replanning
+from cluster.spark.session import is_connect
+from cluster.spark.storage import spark_path
 
 Show = Callable[[str], None]
+_Result = TypeVar("_Result")
 
 JOBS: dict[str, ModuleType] = {
     "store": store,
@@ -61,6 +66,10 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
             return frames.read(spark, self.path, columns=columns, more=self.options)
         frame = spark.read.format(self.format).options(**self.options).load(self.path)
         return frame if columns is None else frame.select(*columns)
+
+    def replanning(self, job: Callable[[], _Result]) -> _Result:
+        """Run a batch job that reads this input, and run it again if compaction deletes a file under it."""
+        return replanning(open_log(self.path), job) if self.format == "kittiwake" else job()
 
     def follow(self, spark: SparkSession, columns: Sequence[str] | None = None) -> DataFrame:
         if self.format == "kittiwake":
@@ -107,7 +116,7 @@ def start(
     for stream in JOBS[name].follow(log, options):
         tables.check_stream(folder, stream.table)
         writer = stream.frame.writeStream.queryName(stream.table.name).outputMode(stream.mode)
-        writer = writer.option("checkpointLocation", str(tables.checkpoint(folder, stream.table)))
+        writer = writer.option("checkpointLocation", spark_path(tables.checkpoint(folder, stream.table)))
         writer = writer.foreachBatch(_applier(stream, folder))
         if trigger_s is None:
             writer = writer.trigger(availableNow=True)
@@ -146,8 +155,6 @@ def behind(source: Input, progress: Progress) -> int | None:
     """Return the number of committed rows that the stream has not read yet, or None if it is unknown."""
     if source.format != "kittiwake":
         return None
-    from cluster.output.reader import open_log
-
     log = open_log(source.path)
     log.refresh()
     there = log.slots()
@@ -156,6 +163,17 @@ def behind(source: Input, progress: Progress) -> int | None:
     except (ValueError, AttributeError, TypeError):
         return None
     return sum(max(0, one.next - max(one.first, read.get(slot, 0))) for slot, one in there.items())
+
+
+def overtaken(source: Input, name: str, folder: Path) -> int:
+    """Return the number of rows that retention has deleted before one of a job's streams had read them."""
+    there, missed = open_log(source.path).slots(), 0
+    for saved in (folder / tables.CHECKPOINTS).glob(f"{name.removesuffix('s')}*/offsets"):
+        done = [int(one.name) for one in saved.with_name("commits").glob("[0-9]*")]
+        if done:  # the last line of Spark's file holds the source's position
+            read = offsets.from_json(json.loads((saved / str(max(done))).read_bytes().splitlines()[-1]))
+            missed = max(missed, sum(max(0, one.first - read.get(slot, 0)) for slot, one in there.items()))
+    return missed
 
 
 def _applier(stream: Stream, folder: Path) -> Callable[[DataFrame, int], None]:
@@ -202,12 +220,15 @@ def first_line(error: Exception) -> str:
     lines = [line.strip() for line in (text or str(error)).splitlines() if line.strip()]
     ours = [line for line in lines if line.startswith("cluster.") or "Error: " in line]
     found = (ours or lines or [type(error).__name__])[-1 if ours else 0]
-    return re.sub(r"^cluster(\.\w+)+: ", "", found)
+    return re.sub(r"^cluster(\.\w+)+: ", "", found).replace("option failOnDataLoss=false", "--skip-lost")
 
 
 @contextmanager
 def watched(spark: SparkSession, show: Show) -> Iterator[None]:
     """Report Spark's stage and task progress from a background thread while the context is active."""
+    if is_connect(spark):  # its client has no status tracker
+        yield
+        return
     done = threading.Event()
 
     def look() -> None:

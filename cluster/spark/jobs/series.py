@@ -2,23 +2,33 @@
 
 Windows use the readings' event time, with UTC hours and local days. The percentile is exact, with linear interpolation.
 Coverage is the fraction of the expected readings that are present, capped at 1.
+
+Only numbers are readings. The table `series_values` counts the other values, so that a sensor that starts to send
+"90.0" does not vanish unnoticed. The pipeline (`cluster/spark/pipeline/`) converts such text, and corrects late data.
 """
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
+from cluster.spark.attributes import flag, number
+from cluster.spark.filters import is_result
+from cluster.spark.jobs import tables
 from cluster.spark.jobs.averages import hours_of
 from cluster.spark.jobs.closing import closing
 from cluster.spark.jobs.options import JobOptions
-from cluster.spark.jobs.readings import COLUMNS as COLUMNS
-from cluster.spark.jobs.readings import followed, readings
+from cluster.spark.jobs.readings import COLUMNS as READING_COLUMNS
+from cluster.spark.jobs.readings import MAPS, ReadingColumns, followed, quantities, readings
 from cluster.spark.jobs.tables import FinishedTable, Stream, Table
 
+COLUMNS = (*READING_COLUMNS, "flags")
 HOUR_S = 3_600
 HOURS = Table("series_hours", ("station", "quantity", "start"), month_of="start")
 DAYS = Table("series_days", ("station", "quantity", "day"), month_of="day")
+VALUES = Table("series_values", ("attribute",))
 
 
 def hourly(found: DataFrame, interval_s: float) -> DataFrame:
@@ -37,11 +47,32 @@ def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFra
     return days.select("station", "quantity", day, *_measures(), _coverage(length_s, interval_s))
 
 
+def values(log: DataFrame, columns: ReadingColumns) -> DataFrame:
+    """Return attribute, numbers, others: how often each possible quantity was a number, and text or a boolean."""
+    name = F.col("attribute")
+    names = F.explode(quantities(columns, (*MAPS, "flags"))).alias("attribute")
+    is_other = F.col("strings")[name].isNotNull() | flag(name).isNotNull()
+    found = log.where(~is_result()).select(*MAPS, "flags", names).where(~name.startswith("\0"))
+    return found.groupBy(name).agg(F.count(number(name)).alias("numbers"), F.count_if(is_other).alias("others"))
+
+
+def left_out(folder: Path) -> list[str]:
+    """Return a warning for each quantity that also had values other than numbers."""
+    counted = tables.read(folder, VALUES)
+    return [
+        f"{one['others']:,} of {one['numbers'] + one['others']:,} values of `{one['attribute']}` are not numbers and "
+        "are left out; `kittiwake pipeline` converts or keeps them"
+        for one in ([] if counted is None else counted.to_pylist())
+        if one["numbers"] and one["others"]
+    ]
+
+
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
     found = readings(log, options.columns).select("station", "quantity", "value", "moment", "local").cache()
     return [
         FinishedTable(HOURS, hourly(found, options.interval_s)),
         FinishedTable(DAYS, daily(found, options.interval_s, options.columns.timezone)),
+        FinishedTable(VALUES, values(log, options.columns)),
     ]
 
 
@@ -51,6 +82,7 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
     return [
         Stream(HOURS, hourly(closing(found, "moment", options), options.interval_s)),
         Stream(DAYS, daily(closing(found, "local", options), options.interval_s, options.columns.timezone)),
+        Stream(VALUES, values(log, options.columns)),
     ]
 
 

@@ -9,7 +9,8 @@ After a crash Spark replays a micro-batch with the same id and rows. File names 
 overwrites its earlier files. With `delta`, each batch is one Delta Lake transaction tagged with the id, and a replay is
 skipped.
 
-Without --follow the job processes the available rows, and the next run continues from there.
+Without --follow the job processes the available rows, and the next run continues from there. Each batch adds a
+file per station, so a live stream is better served by the pipeline (`cluster/spark/pipeline/`).
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from cluster.spark.attributes import number, text
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import event_time, moment
 from cluster.spark.jobs.tables import Stream, Table
+from cluster.spark.storage import spark_path
 
 COLUMNS = (
     *("slot", "offset", "epoch", "publisher", "instance", "sequence"),
@@ -71,7 +73,7 @@ def put(rows: DataFrame, batch: int, folder: Path) -> None:
     shutil.rmtree(staging, ignore_errors=True)
     place = rows.repartition("day", "station").sortWithinPartitions("day", "station", "time", "slot", "offset")
     # Write exactly one file per day and station, so that a replay produces the same file names.
-    place.write.option("maxRecordsPerFile", 0).partitionBy("day", "station").parquet(str(staging))
+    place.write.option("maxRecordsPerFile", 0).partitionBy("day", "station").parquet(spark_path(staging))
     touched = set()
     for written in sorted(staging.rglob("part-*.parquet")):
         with open(written, "rb") as file:

@@ -24,6 +24,7 @@ from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
 from cluster.files import sync_folder
+from cluster.spark.storage import spark_path
 
 CHECKPOINTS = "_checkpoints"
 MONTH = "month"
@@ -71,11 +72,11 @@ def write(result: FinishedTable, folder: Path) -> Path:
     fresh, old, place = (folder / f"{prefix}{table.name}" for prefix in ("_new-", "_old-", ""))
     for leftover in (fresh, old):
         shutil.rmtree(leftover, ignore_errors=True)
-    frame = with_month(result)
+    frame, target = with_month(result), spark_path(fresh)
     if table.month_of is None:
-        frame.repartition(1).sortWithinPartitions(*table.keys).write.parquet(str(fresh))
+        frame.repartition(1).sortWithinPartitions(*table.keys).write.parquet(target)
     else:
-        frame.repartition(MONTH).sortWithinPartitions(MONTH, *table.keys).write.partitionBy(MONTH).parquet(str(fresh))
+        frame.repartition(MONTH).sortWithinPartitions(MONTH, *table.keys).write.partitionBy(MONTH).parquet(target)
     if place.exists():
         place.rename(old)
     fresh.rename(place)
