@@ -22,8 +22,6 @@ from cluster.wire.results import DERIVED_ATTRIBUTE
 def publish_rows(rows: Iterable[pa.RecordBatch], url: str, *, name: str, batch: str, **connection: Any) -> int:
     """Publish each row with its columns as attributes, and return the number of rows. Needs no Spark session.
 
-    A timestamp becomes Unix seconds, a date ISO text, and NaN or an infinity null.
-
     Args:
         name: The value of the attribute `kittiwake.result`, which keeps the rows out of all tables and analyses.
         batch: Identifies these rows permanently among all batches with this name.
@@ -33,12 +31,17 @@ def publish_rows(rows: Iterable[pa.RecordBatch], url: str, *, name: str, batch: 
         RejectedError: A row is invalid, or the user may not publish it.
         KittiwakeError: The broker cannot be reached, or refuses the login.
     """
-    instance = int.from_bytes(hashlib.sha256(f"{name}\0{batch}".encode()).digest()[:8]) >> 1
-    with connect_sync(url, instance=instance, **{"client_id": f"spark-{name}", **connection}) as client:
-        return client.publish_many(_publications(rows, name))
+    with connect_sync(url, instance=instance_of(name, batch), **{"client_id": f"spark-{name}", **connection}) as client:
+        return client.publish_many(publications(rows, name))
 
 
-def _publications(rows: Iterable[pa.RecordBatch], name: str) -> Iterator[dict[str, Any]]:
+def instance_of(name: str, batch: str) -> int:
+    """Return the publisher's instance for a batch, whose rows get the sequence numbers from 1."""
+    return int.from_bytes(hashlib.sha256(f"{name}\0{batch}".encode()).digest()[:8]) >> 1
+
+
+def publications(rows: Iterable[pa.RecordBatch], name: str) -> Iterator[dict[str, Any]]:
+    """Yield the rows as marked results. A timestamp becomes Unix seconds, a date text, and NaN or an infinity null."""
     for batch in rows:
         for row in batch.to_pylist():
             yield {column: _attribute(value) for column, value in row.items()} | {DERIVED_ATTRIBUTE: name}
