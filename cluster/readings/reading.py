@@ -37,6 +37,11 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     ahead_s: int = AHEAD_S
     """How far a reading's timestamp may be ahead of the time at which the cluster accepted it."""
 
+    @property
+    def not_measured(self) -> tuple[str, ...]:
+        """The attributes that are no readings, in a publication without a `quantity` attribute."""
+        return (self.station, self.time, self.latitude, self.longitude, *self.others, *STAMPS)
+
 
 MADRID_COLUMNS = ReadingColumns(timezone="Europe/Madrid")
 
@@ -58,7 +63,7 @@ def readings_of(attributes: Mapping[str, Value], columns: ReadingColumns, accept
     if isinstance(named, str):
         quantities = [named]
     else:
-        passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others, *STAMPS)
+        passed_over = columns.not_measured
         quantities = [name for name in attributes if name not in passed_over]
     station = station_name(attributes.get(columns.station))
     time_s = reading_time_s(attributes, accepted_s, name=columns.time, ahead_s=columns.ahead_s)

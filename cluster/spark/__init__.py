@@ -25,6 +25,7 @@ Requires the `analytics` extra.
     places        translates the geo predicates
     attributes    selects an attribute as a column, regardless of its type
     jobs/         the jobs of `kittiwake analyse`
+    pipeline/     loads the log into typed Delta Lake tables
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ import msgspec
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, STAMPS, TIME_OFFSET
+from cluster.reading_time import COUNTER_MAX, EDGE_TIME, OFFSET_MAX_S, ORIGIN_TIME, TIME_OFFSET
 from cluster.readings.reading import MADRID_COLUMNS as MADRID_COLUMNS
 from cluster.readings.reading import ReadingColumns as ReadingColumns
 from cluster.spark.attributes import any_of, number, text
@@ -159,8 +159,7 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
 def quantities(columns: ReadingColumns, maps: Sequence[str] = ("numbers", "integers")) -> Column:
     """Return the names of a publication's readings: the one that it names, or else its attributes in these maps."""
     named = F.col("strings")[columns.quantity]
-    passed_over = (columns.station, columns.time, columns.latitude, columns.longitude, *columns.others, *STAMPS)
-    found = F.array_except(F.concat(*map(F.map_keys, maps)), F.array(*map(F.lit, passed_over)))
+    found = F.array_except(F.concat(*map(F.map_keys, maps)), F.array(*map(F.lit, columns.not_measured)))
     return F.when(named.isNotNull(), F.array(named)).otherwise(found)
 
 

@@ -1,0 +1,14 @@
+"""Loads the matched output into typed Delta Lake tables with aggregates. See `docs/internals/pipeline.md`.
+
+    rounds      `Pipeline`, which loads, aggregates and maintains the tables, and `rebuild`
+    status      reads the status of the tables, without a Spark session
+    changes     reads the aggregates that have changed, without a Spark session
+    state       what each commit records, and which offsets the next batch reads
+    columns     decides which attributes become columns
+    files       decides which files a step reads or rewrites
+    typed       converts the log's rows to a table's rows
+    aggregates  adds a table's new rows to its aggregates
+    delta       commits to a Delta table, and deletes its unused files
+
+`state`, `columns` and `files` are pure.
+"""

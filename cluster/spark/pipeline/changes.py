@@ -1,0 +1,69 @@
+"""Reads the aggregates that have changed since a consumer's position, in bounded memory and without a Spark session."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from deltalake.exceptions import DeltaError
+
+from cluster.output.disk import Disk, open_disk
+from cluster.spark.pipeline.columns import VERSION
+from cluster.spark.pipeline.delta import Table
+
+BATCH_ROWS = 8_192
+
+
+class Position(msgspec.Struct, frozen=True):
+    """A version of a table of aggregates. The generation changes whenever the table is rebuilt or created again."""
+
+    generation: str
+    version: int
+
+
+class Changes(NamedTuple):
+    position: Position
+    """The position to store once all rows have arrived."""
+    is_whole: bool
+    """Whether these are all rows of the table, so that the consumer must delete any others that it has."""
+    lake: Disk
+    paths: list[str]
+    after: int
+
+    def batches(self) -> Iterator[pa.RecordBatch]:
+        """Yield each changed row once, with the columns `columns.AGGREGATE`. The order is the same in every call."""
+        for path in self.paths:
+            for batch in pq.ParquetFile(io.BytesIO(self.lake.read(path))).iter_batches(BATCH_ROWS):
+                if len(changed := batch.filter(pc.greater(batch.column(VERSION), self.after))):
+                    yield changed
+
+
+def read_changes(to: str, name: str, since: Position | None, until: Position | None = None) -> Changes | None:
+    """Return the rows of the aggregates `name` that have changed after `since`, or None if there is no such table yet.
+
+    Args:
+        since: The position of an earlier call, however old, or None for all rows.
+        until: The position of an earlier call with the same `since`, to get the same rows again. If that version has
+            been deleted, which takes at least an hour, the result has the latest position instead.
+    """
+    table = Table(open_disk(to), name)
+    if until is not None:
+        with contextlib.suppress(DeltaError, FileNotFoundError):
+            old = _changes(table, since) if table.refresh(until.version) else None
+            if old and old.position == until and all(table.lake.size(path) >= 0 for path in old.paths):
+                return old
+        table.close()
+    return _changes(table, since) if table.refresh() else None
+
+
+def _changes(table: Table, since: Position | None) -> Changes:
+    position = Position(table.state.generation, table.version)
+    after = since.version if since is not None and since.generation == position.generation else -1
+    files = sorted((one for one in table.files() if one.serials[1] > after), key=lambda one: (one.times_us, one.path))
+    return Changes(position, after < 0, table.lake, [f"{table.name}/{one.path}" for one in files], after)

@@ -1,0 +1,62 @@
+"""Decides which files of a table a step reads or rewrites, so that its cost does not grow with the table."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+
+import msgspec
+
+MERGED_FILES = 8
+TIERS_BYTES = (2**20, 8 * 2**20, 64 * 2**20)
+"""The upper bounds of the size classes. A larger file is never rewritten."""
+AGGREGATE_FILE_ROWS = 50_000
+
+
+class DataFile(msgspec.Struct, frozen=True):
+    """A Parquet file of a table. The ranges are inclusive, and cover all of its rows."""
+
+    path: str
+    size: int
+    rows: int
+    written_ms: int
+    times_us: tuple[int, int]
+    serials: tuple[int, int]
+    """The range of the column that grows with each commit: `_batch`, or `version` for aggregates."""
+
+
+def to_merge(files: Sequence[DataFile]) -> list[DataFile]:
+    """Return the oldest files of the first size class that is full, or nothing.
+
+    Merging only files of similar size rewrites a row a few times, instead of once per merge.
+    """
+    for low, high in zip((0, *TIERS_BYTES), TIERS_BYTES, strict=False):
+        tier = sorted((one for one in files if low <= one.size < high), key=lambda one: one.serials)
+        if len(tier) >= MERGED_FILES:
+            return tier[:MERGED_FILES]
+    return []
+
+
+def to_aggregate(files: Sequence[DataFile], done: int, last: int, rows_max: int) -> tuple[list[DataFile], int]:
+    """Return the files with the batches that follow batch `done`, and the last batch to take from them."""
+    waiting = sorted((one for one in files if one.serials[1] > done), key=lambda one: one.serials[1])
+    for one in waiting:
+        rows_max -= one.rows
+        if rows_max <= 0:
+            last = min(last, one.serials[1])
+            break
+    return [one for one in waiting if one.serials[0] <= last], last
+
+
+def is_full(file: DataFile) -> bool:
+    return file.rows >= AGGREGATE_FILE_ROWS
+
+
+def to_correct(files: Sequence[DataFile], starts_us: Sequence[int]) -> list[DataFile]:
+    """Return the files of aggregates that may have one of the windows, and those that have space for new windows."""
+    starts = sorted(starts_us)
+
+    def is_touched(file: DataFile) -> bool:
+        return bisect_left(starts, file.times_us[0]) < bisect_left(starts, file.times_us[1] + 1)
+
+    return [one for one in files if not is_full(one) or is_touched(one)]

@@ -1,0 +1,167 @@
+"""The state that each commit of a table records, and the decision which rows of the log the next batch reads."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.config.pipeline import TableSettings
+from cluster.errors import SparkError
+from cluster.language.text import tree_of_text
+from cluster.output.manifest import Lost
+from cluster.output.reader import SlotRange
+from cluster.spark.pipeline.files import DataFile
+
+FORMAT = 1
+GAPS_MAX = 20
+NO_ID = ""
+"""Stands for the ID of a log that has none yet."""
+
+Offsets = dict[int, int]
+
+
+class Gap(msgspec.Struct, frozen=True):
+    """The offsets [first, stop) of a slot, which the log had lost or deleted before the table read them."""
+
+    slot: int
+    first: int
+    stop: int
+    found_s: float
+
+
+class State(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a table. A derived table, which has rejected rows or aggregates, uses only the first four fields."""
+
+    format: int = FORMAT
+    generation: str
+    """A random ID, which changes whenever the table is emptied."""
+    definition: dict[str, str]
+    """The settings that decide the table's content. For a derived table, also the generation of its source."""
+    batch: int = 0
+    """The number of the last batch of rows that the table includes."""
+    positions: dict[str, Offsets] = {}
+    """The next offset of each slot, by the ID of every log that the table has read. The latest log is last."""
+    origin: Offsets = {}
+    """The offsets at which the table started."""
+    rows: int = 0
+    rescued: int = 0
+    rejected: int = 0
+    rejected_files: list[DataFile] = []
+    """The files with the rejected rows of batch `batch`, which the table of rejected rows commits afterwards."""
+    gap_rows: int = 0
+    gaps: list[Gap] = []
+    """The latest GAPS_MAX gaps."""
+
+
+class LogView(NamedTuple):
+    """What the decisions need to know about the log."""
+
+    ids: Sequence[str]
+    slots: Mapping[int, SlotRange]
+    lost: Mapping[int, Sequence[Lost]] = {}
+    shared: Mapping[str, Mapping[int, int]] = {}
+    """For a restored log, the offsets below which it equals the log with a former ID."""
+
+
+class Batch(NamedTuple):
+    ranges: dict[int, tuple[int, int]]
+    """The offsets [first, stop) to read from each slot."""
+    gaps: list[Gap]
+    state: State
+    """The state with the positions and the gaps after this batch."""
+
+    @property
+    def rows(self) -> int:
+        return sum(stop - first for first, stop in self.ranges.values())
+
+
+def definition_of(table: TableSettings) -> dict[str, str]:
+    return {"key": table.key, "time": table.time} | {".".join(path): text for path, text in table.filters.items()}
+
+
+def changed_settings(state: State, table: TableSettings) -> list[str]:
+    """Return the settings that differ from those with which the table was built, except in a filter's spacing."""
+
+    def meanings(definition: Mapping[str, str]) -> dict[str, object]:
+        return {name: text if name in ("key", "time") else tree_of_text(text) for name, text in definition.items()}
+
+    old, new = meanings(state.definition), meanings(definition_of(table))
+    return sorted(name for name in old | new if old.get(name) != new.get(name))
+
+
+def first_state(table: TableSettings, log: LogView, generation: str) -> State:
+    origin = {slot: there.first for slot, there in log.slots.items()}
+    positions = {min(log.ids, default=NO_ID): origin}
+    return State(generation=generation, definition=definition_of(table), positions=positions, origin=origin)
+
+
+def position(state: State, log: LogView) -> tuple[str, Offsets]:
+    """Return the ID under which the table records its position in this log, and the next offset of each slot.
+
+    An unknown log has only new rows, so the table reads it from the start.
+    """
+    for known in log.ids:
+        if known in state.positions:
+            return known, state.positions[known]
+    new = min(log.ids, default=NO_ID)
+    for known, offsets in reversed(state.positions.items()):
+        if known in log.shared:
+            return new, {slot: min(offset, log.shared[known].get(slot, 0)) for slot, offset in offsets.items()}
+        if known == NO_ID and not _slots_ahead(offsets, log):
+            return new, offsets
+    return new, {}
+
+
+def _slots_ahead(offsets: Offsets, log: LogView) -> list[int]:
+    return [slot for slot, offset in offsets.items() if slot in log.slots and offset > log.slots[slot].next]
+
+
+def unread(state: State, log: LogView) -> dict[int, tuple[int, int]]:
+    """Return the offsets [first, stop) of each slot that the log has and the table has not read."""
+    _, offsets = position(state, log)
+    ranges = {slot: (max(offsets.get(slot, 0), there.first), there.next) for slot, there in log.slots.items()}
+    return {slot: (first, stop) for slot, (first, stop) in ranges.items() if first < stop}
+
+
+def next_batch(state: State, log: LogView, rows_max: int, now_s: float) -> Batch:
+    """Plan a batch of about `rows_max` rows at most, which the slots share in proportion to their backlog.
+
+    Raises:
+        SparkError: The log ends before the table's position.
+    """
+    log_id, offsets = position(state, log)
+    if ahead := _slots_ahead(offsets, log):
+        raise SparkError(
+            f"the table has read slot {ahead[0]} up to offset {offsets[ahead[0]]:,}, but the matched output ends at "
+            f"{log.slots[ahead[0]].next:,}; if an older copy has replaced it, rebuild the table"
+        )
+    waiting = unread(state, log)
+    total = max(rows_max, sum(stop - first for first, stop in waiting.values()))
+    ranges = {slot: (first, first - (first - stop) * rows_max // total) for slot, (first, stop) in waiting.items()}
+    gaps, after = [], dict(offsets)
+    for slot, there in log.slots.items():
+        start = offsets.get(slot, 0)
+        first, stop = ranges.get(slot, (there.next, there.next))
+        lost = [(max(one.first, first), min(one.last + 1, stop)) for one in log.lost.get(slot, ())]
+        gaps += [Gap(slot, low, high, now_s) for low, high in [(start, first), *lost] if low < high]
+        after[slot] = stop
+    # The position in a log without an ID has become the position under its ID.
+    others = {known: one for known, one in state.positions.items() if known != log_id and (known or one != offsets)}
+    changed = msgspec.structs.replace(
+        state,
+        positions=others | {log_id: after},
+        gap_rows=state.gap_rows + sum(one.stop - one.first for one in gaps),
+        gaps=[*state.gaps, *gaps][-GAPS_MAX:],
+    )
+    return Batch(ranges, gaps, changed)
+
+
+def has_history(state: State, log: LogView) -> bool:
+    """Return whether the table may have rows that the log no longer has."""
+    _, offsets = position(state, log)
+    has_other_log = list(state.positions.values()) != [offsets]
+    firsts = {slot: there.first for slot, there in log.slots.items()}
+    has_expired = any(min(at, firsts.get(slot, at)) > state.origin.get(slot, 0) for slot, at in offsets.items())
+    return state.rows + state.rejected > 0 and (has_other_log or has_expired)
