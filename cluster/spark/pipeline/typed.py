@@ -129,9 +129,9 @@ def _rescued(is_stored: dict[str, Column]) -> Column:
     # Counting is much cheaper than building the map. A sum of 500 terms would be nested too deeply for Spark Connect.
     count = F.length(F.concat_ws("", *(F.when(one, "1") for one in is_stored.values())))
     sizes = [F.size(one) for one in _TYPES]
-    stored = F.array(*(F.when(one, F.lit(name)) for name, one in is_stored.items()))
+    stored = F.array_compact(F.array(*(F.when(one, F.lit(name)) for name, one in is_stored.items())))
     everything = F.map_concat(*(F.col(one).cast("map<string,string>") for one in _TYPES))
-    others = F.map_filter(everything, lambda name, _: (F.array_position(stored, name) == 0) & ~_is_internal(name))
+    others = F.map_filter(everything, lambda name, _: ~F.array_contains(stored, name) & ~_is_internal(name))
     return F.when(count < sum(sizes[1:], sizes[0]), F.when(F.size(others) > 0, others))
 
 
