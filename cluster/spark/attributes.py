@@ -23,7 +23,7 @@ def number(name: str | Column) -> Column:
 def text(name: str | Column) -> Column:
     """Return a text or numeric attribute as a string column. Whole floats have no decimal point: 28.0 is "28"."""
     part = F.col("numbers")[name]
-    whole = F.when((part == F.floor(part)) & (F.abs(part) < 2.0**53), part.cast("bigint").cast("string"))
+    whole = F.when((part == F.rint(part)) & (F.abs(part) < 2.0**53), part.cast("bigint").cast("string"))
     found = F.coalesce(F.col("strings")[name], F.col("integers")[name].cast("string"), whole, part.cast("string"))
     return _named(found, name)
 

@@ -36,6 +36,8 @@ from cluster.folding import fold
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead
 from cluster.payloads.sparkplug import SavedBirth
+from cluster.spark.pipeline import columns
+from cluster.spark.pipeline import state as pipeline
 from cluster.uplink.dating import Times
 from cluster.uplink.store import Entry, Numbered, State
 from cluster.users.document import UsersDocument
@@ -135,10 +137,12 @@ def formats():
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
     tables = [" ".join(statement.split()) for script in scripts for statement in script.split(";") if statement.strip()]
+    lake = [f"{name}: {getattr(columns, name)}" for name in ("FIXED", "REJECTED", "AGGREGATE")]
     return [
         Format("coordinator", store.FORMAT, coordinator),
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
+        Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),
     ]
 

@@ -67,12 +67,14 @@ def _check_row(row, attributes, accepted_s, table):
     assert (stored.keys() | rescued.keys()) - {table.time} == sent - {table.time}, (row, attributes)
     for name, value in stored.items():
         given = attributes[name]
+        if isinstance(value, str) and isinstance(given, float):  # Java and Python spell numbers differently
+            value, given = repr(float(value)), repr(given)
         assert value == (station_name(given) if isinstance(value, str) else _number(given)), (name, row)
     return stored
 
 
 def assert_equals_batch_run(log_location, settings) -> None:
-    """Assert that the tables have read the whole log, and have exactly the rows, aggregates and counts that it gives."""
+    """Assert that the tables have read the whole log, and have exactly its rows, aggregates and counts."""
     log, publications = open_log(log_location), {}
     for slot, there in log.slots().items():
         for batch in log.rows(slot, *there):

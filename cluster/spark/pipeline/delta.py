@@ -120,8 +120,9 @@ class Table:
         self, storage: SparkStorage, rows: DataFrame, file_rows: int = 0
     ) -> list[tuple[DataFile, pq.FileMetaData]]:
         """Write files into a new folder of the table, without committing them."""
-        options = {"compression": "zstd", "maxRecordsPerFile": file_rows, "parquet.block.size": ROW_GROUP_BYTES}
-        written = storage.write(rows.write.options(**options), f"{self.name}/{_FOLDER}{secrets.token_hex(8)}")
+        writer = rows.write.options(compression="zstd", maxRecordsPerFile=file_rows)
+        writer = writer.option("parquet.block.size", ROW_GROUP_BYTES)
+        written = storage.write(writer, f"{self.name}/{_FOLDER}{secrets.token_hex(8)}")
         ranged = _ranged(dict(rows.dtypes))
         return [
             (

@@ -1,0 +1,275 @@
+"""The pipeline's tables, compared with an independent computation from the log."""
+
+import json
+import os
+import random
+import shutil
+import time
+from pathlib import Path
+
+import polars as pl
+import pytest
+from deltalake import DeltaTable
+
+from cluster.config.pipeline import PipelineSettings, TableSettings
+from cluster.errors import SparkError
+from cluster.output.disk import LocalDisk
+from cluster.output.identity import ensure_id
+from cluster.output.reader import open_log
+from cluster.spark.pipeline import files, rounds
+from cluster.spark.pipeline.changes import Position, read_changes
+from cluster.spark.pipeline.delta import Table
+from cluster.spark.pipeline.rounds import Pipeline
+from cluster.spark.pipeline.status import read_status
+from cluster.wire.content import CONTENT
+from cluster.wire.results import DERIVED_ATTRIBUTE, SCOPE_ATTRIBUTE
+from tests.spark.pipeline_oracle import assert_equals_batch_run, rows_of
+from tests.spark.rows import NOON_US, append, compact, expire, make_row
+from tests.unit.output.store.test_s3 import no_ambient_credentials  # noqa: F401
+
+NOON_S = NOON_US // 10**6
+AIR = TableSettings(expect={"plausible": "no2 < 2000"}, every=("1h", "1d"), timezone="Europe/Madrid")
+
+
+class Lake:
+    def __init__(self, spark, folder):
+        self.spark, self.log, self.to, self.count = spark, folder / "log", str(folder / "the lake"), 0
+
+    def publish(self, *publications, slot=0):
+        numbered = enumerate(publications, self.count)
+        append(self.log, slot, [make_row(number, one, time_us=NOON_US + number) for number, one in numbered])
+        ensure_id(LocalDisk(self.log))
+        self.count += len(publications)
+
+    def start(self, *, report=lambda _: None, batch_rows=1000, **tables):
+        self.settings = PipelineSettings(to=self.to, tables=tables or {"air": TableSettings()})
+        self.pipeline = Pipeline(self.spark, open_log(self.log), self.settings, report, batch_rows=batch_rows)
+        return self.pipeline
+
+    def run(self):
+        statuses = self.pipeline.run_round()
+        assert [one.error for one in statuses] == [""] * len(statuses)
+        return statuses[0]
+
+    def rows(self, name="air"):
+        return sorted(rows_of(self.to, name), key=lambda row: (row["_batch"], row["_slot"], row["_offset"]))
+
+    def check(self):
+        assert_equals_batch_run(self.log, self.settings)
+
+
+@pytest.fixture
+def lake(spark, tmp_path):
+    return Lake(spark, tmp_path)
+
+
+def changed(changes):
+    return [(row["start"].hour, row["readings"]) for batch in changes.batches() for row in batch.to_pylist()]
+
+
+def test_columns_appear_and_late_readings_correct_the_aggregates(lake):
+    lake.publish({"station": 7, "no2": 20, "time": NOON_S - 7200}, {"station": "7", "no2": 21.5})
+    lake.start(air=TableSettings(expect=AIR.expect, every=("1h",)))
+    lake.run()
+    first = read_changes(lake.to, "air_1h", None)
+    assert (first.is_whole, changed(first)) == (True, [(9, 1), (12, 1)])
+    late = {"station": 7.0, "no2": "90.0", "time": NOON_S - 7201, "door": True}
+    lake.publish(late, {"no2": "n/a"}, {"no2": "9000", "note": None}, {"no2": 1, DERIVED_ATTRIBUTE: "air_1h"}, slot=2)
+    status = lake.run()
+    assert (status.rows, status.rescued, status.rejected) == (4, 1, 1)
+    assert [(row["no2"], row["door"], row["_rescued"]) for row in lake.rows()[2:]] == [
+        (90.0, True, None),
+        (None, None, [("no2", "n/a")]),
+    ]
+    assert json.loads(lake.rows("air_rejected")[0]["attributes"]) == {"no2": "9000", "note": None}
+    second = read_changes(lake.to, "air_1h", first.position)
+    assert (second.is_whole, changed(second)) == (False, [(9, 2)])
+    assert changed(read_changes(lake.to, "air_1h", None, first.position)) == changed(first)
+    assert read_changes(lake.to, "air_1h", None, Position("other", 99)).position == second.position
+    lake.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ansi", ["true", "false"])
+def test_no_value_is_lost(lake, ansi):
+    odd = [2**53 + 1, 2**64 - 1, -(2**63), 1e300, float("nan"), -float("inf"), "1" * 20, " 12 ", "1e3", "", True, 2.5]
+    names = ["Temp", "a b", "a`b", "", "_batch", "TIME", "n" * 5000]
+    clocks = ["0001-01-01T00:00:00Z", "1500-03-01T10:00:00Z", "yesterday", 12, NOON_S + 10**6, 10**8, "2017-13-45"]
+    lake.publish(
+        {"temp": 1, "word": "a", "door": False, "a.b": 1, "offset": 2, "value0": 3, "é/ü": 4, "slot": "x", "sum": 1},
+        *(dict.fromkeys(("temp", "word", "door", "count", "label", "station"), one) for one in odd),
+        *({name: 1} for name in names),
+        *({"time": one, "temp": 2} for one in clocks),
+        {"temp": 3, CONTENT: "payload"},
+        {"temp": 4, SCOPE_ATTRIBUTE: ""},
+        {},
+        *(dict.fromkeys(("time", "time_offset", "edge.time"), one) for one in (1e300, 2**64 - 1, -(2**63))),
+    )
+    before = lake.spark.conf.get("spark.sql.ansi.enabled")
+    lake.spark.conf.set("spark.sql.ansi.enabled", ansi)
+    try:
+        lake.start(air=TableSettings(columns={"count": "long"}, every=("1h", "1d")))
+        lake.run()
+    finally:
+        lake.spark.conf.set("spark.sql.ansi.enabled", before)
+    rows = lake.rows()
+    assert [row["temp"] for row in rows[1:13]] == [None] * 3 + [1e300] + [None] * 3 + [12, 1000, None, None, 2.5]
+    assert [row["count"] for row in rows[1:13]] == [2**53 + 1, None, -(2**63), *[None] * 4, 12, *[None] * 4]
+    assert dict(rows[2]["_rescued"])["temp"] == str(2**64 - 1)
+    assert [row["_rescued"] for row in rows[13:20]] == [[(name, "1")] for name in names]
+    assert [bool(row["_rescued"]) for row in rows[20:29]] == [False, False, True, True, True, False, True, False, False]
+    assert pl.scan_delta(f"{lake.to}/air").filter(pl.col("a.b") == 1).collect().height == 1
+    lake.check()
+
+
+@pytest.mark.slow
+def test_many_attributes_and_wrong_clocks_make_few_columns_and_files(lake):
+    lake.publish({f"a{one:03}": one for one in range(520)}, *({"time": 10**8 + day * 86_400} for day in range(3000)))
+    lake.start(batch_rows=10_000, air=TableSettings(every=("1d",)))
+    assert lake.run().rescued == 21  # the key is a column too
+    assert len(DeltaTable(f"{lake.to}/air").file_uris()) == 1
+    lake.check()
+
+
+class Killed(BaseException):
+    pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1])
+def test_a_kill_at_every_commit_changes_nothing(lake, monkeypatch, seed):
+    rng, commit, survived = random.Random(seed), Table._commit, set()
+
+    def dying(table, state, action):
+        """Die once before and once after each commit."""
+        if (table.name, table.version) not in survived:
+            survived.add((table.name, table.version))
+            raise Killed
+        commit(table, state, action)
+        raise Killed
+
+    def reading():
+        value = rng.choice([rng.randrange(2500), rng.random(), "7", "n/a"])
+        late = {"time": NOON_S - rng.choice([0, 1, 3600, rng.randrange(7 * 86_400)])}
+        return {"station": rng.randrange(3), "no2": value, f"new{lake.count // 30}": 1} | late
+
+    monkeypatch.setattr(Table, "_commit", dying)
+    monkeypatch.setattr(files, "MERGED_FILES", 2)
+    monkeypatch.setattr(files, "AGGREGATE_FILE_ROWS", 10)
+    lake.publish({"no2": 1}, {"no2": 5000})
+    for turn in range(200):
+        if turn < 36 and rng.random() < 0.3:  # so that the repeated batch is not the interrupted one
+            slot = rng.randrange(3)
+            lake.publish(*(reading() for _ in range(8)), slot=slot)
+            compact(lake.log, slot)
+        try:
+            lake.start(batch_rows=40, air=AIR)
+            if not lake.run().lag_rows and turn >= 36:
+                break
+        except Killed:
+            pass
+    lake.check()
+    assert {name for name, version in survived if version > 0} == {"air", "air_rejected", "air_1h", "air_1d"}
+
+
+@pytest.mark.slow
+def test_of_two_processes_one_commits_and_the_other_reports_it(lake):
+    lake.publish({"no2": 1})
+    other = lake.start(air=AIR)
+    lake.run()
+    for step in ("table air: loading", "table air_1h: aggregating"):
+        lake.publish({"no2": 2}, {"no2": 5000})
+        racing = lake.start(report=lambda text, step=step: text.startswith(step) and other.run_round(), air=AIR)
+        assert "run only one pipeline" in racing.run_round()[0].error
+    lake.run()
+    lake.check()
+
+
+@pytest.mark.slow
+def test_compaction_of_the_log_during_a_round(lake, monkeypatch):
+    lake.publish({"no2": 1})
+    lake.publish({"no2": 2})
+    split = rounds.typed.split
+    monkeypatch.setattr(rounds.typed, "split", lambda *given: compact(lake.log, 0) or split(*given))
+    lake.start()
+    assert lake.run().rows == 2
+
+
+@pytest.mark.slow
+def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
+    lake.publish({"no2": 1}, {"no2": 2}, {"no2": 5000})
+    lake.start(air=AIR)
+    lake.run()
+    before = read_changes(lake.to, "air_1h", None).position
+    narrow = TableSettings(filter="no2 > 1", every=("1h",), columns={"no2": "long"})
+    broken, working = lake.start(air=narrow, all=TableSettings()).run_round()
+    assert "expect.plausible, filter" in broken.error
+    assert "pipeline rebuild air" in read_status(open_log(lake.log), lake.settings)[0].error
+    assert (working.error, working.rows) == ("", 3)
+    lake.pipeline.rebuild("air")
+    lake.run()
+    lake.check()
+    assert read_changes(lake.to, "air_1h", before).is_whole
+    assert not lake.rows("air_rejected")
+
+    lake.publish({"no2": 3}, {"no2": 4})
+    lake.publish({"no2": 5})
+    lake.start(air=narrow)
+    (waiting,) = read_status(open_log(lake.log), lake.settings, retention_age_s=60)
+    assert (waiting.lag_rows, round(waiting.lag_s + waiting.overtaken_in_s)) == (3, 60)
+    expire(lake.log, 0, 5)
+    status = lake.run()
+    assert (status.rows, status.gaps, status.lag_rows) == (3, 2, 0)
+    with pytest.raises(SparkError, match="--discard-history"):
+        lake.pipeline.rebuild("air")
+
+    shutil.rmtree(lake.log)
+    lake.publish({"no2": 6})
+    lake.run()
+    assert [row["no2"] for row in lake.rows()] == [2, 5000, 5, 6]
+    lake.pipeline.rebuild("air", discard_history=True)
+    assert lake.run().rows == 1
+    lake.check()
+
+
+@pytest.mark.slow
+def test_maintenance_keeps_the_rows_and_the_position(lake):
+    lake.publish({"no2": 0})
+    lake.start()
+    for value in range(21):
+        lake.publish({"no2": value, "station": value % 2})
+        lake.run()
+    folder = Path(lake.to, "air")
+    assert len(DeltaTable(folder).file_uris()) < files.MERGED_FILES
+    orphan = folder / "data-killed" / "_temporary" / "0" / "part.parquet"
+    orphan.parent.mkdir(parents=True)
+    orphan.write_bytes(b"half")
+    for path in folder.rglob("*"):
+        os.utime(path, (time.time() - 7200,) * 2)
+    lake.start()
+    lake.run()
+    assert not (folder / "data-killed").exists()
+    assert not (folder / "_delta_log" / f"{0:020}.json").exists()
+
+    DeltaTable(folder).optimize.compact()  # another program's commit has no state
+    DeltaTable(folder).create_checkpoint()
+    lake.publish({"no2": 99})
+    lake.start(air=TableSettings(every=("1h",)))
+    lake.run()
+    lake.check()
+
+
+@pytest.mark.slow
+def test_tables_on_s3(lake, s3, tmp_path):
+    keys = tmp_path / "keys"
+    keys.write_text(f"[default]\naws_access_key_id={s3.access_key}\naws_secret_access_key={s3.secret_key}\n")
+    lake.to = f"s3://city/{tmp_path.name}?endpoint_override={s3.endpoint}&region=us-east-1&credentials_file={keys}"
+    lake.publish({"no2": 1}, {"no2": 5000})
+    other = lake.start(air=AIR)
+    lake.run()
+    lake.publish({"no2": 2, "new": "x"})
+    racing = lake.start(report=lambda _: other.run_round(), air=AIR)
+    assert "run only one pipeline" in racing.run_round()[0].error
+    lake.run()
+    lake.check()
+    assert sum(count for _, count in changed(read_changes(lake.to, "air_1h", None))) == 2
