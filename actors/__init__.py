@@ -5,7 +5,7 @@ and `supervision/` likewise loads `cluster_services.py`.
 
     logs.py        the format of every process's log, and summaries of repeated lines
     background.py  lowers the scheduling priority of long computations
-    child_process.py  runs the web and sink processes, and restarts them
+    child_process.py  runs the web, sink and pipeline processes, and restarts them
     pausable.py    read-side backpressure for asyncio protocols
     process_table.py  reads processes and their listening sockets
     secret_files.py  reads files with passwords
@@ -28,6 +28,7 @@ and `supervision/` likewise loads `cluster_services.py`.
     cluster_services.py  what the coordinator of a cluster with a store runs in place of `kittiwake up`
     web/           the web server for the live map and the console
     sinks/         the process that delivers to webhooks, Apprise, PostgreSQL and Kafka
+    pipeline/      the process that runs the Spark pipeline, and exports its aggregates
     ngsi/          the NGSI-v2 server
     demo/          the self-checking run behind `kittiwake demo`
     cli.py         the `kittiwake` entry point (public)

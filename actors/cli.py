@@ -77,6 +77,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
         CommandEntry("busiest", "busiest", "Show the subscriptions that match most often."),
     ),
     "Analyse the matched output": (
+        CommandEntry("pipeline", "pipeline", "Run, show and rebuild the tables of the Spark pipeline."),
         CommandEntry("analyse", "analyse", "Build tables and reports from the matched output."),
         CommandEntry("output", "output", "List, verify and compact the matched output."),
     ),

@@ -1,7 +1,7 @@
 """The tasks that the active coordinator runs for a cluster with a store, so that the cluster needs no `kittiwake up`.
 
-The tasks send the stored users to the connection points, run the web and sink processes, collect the facts that
-`kittiwake status` needs about Ray and the store, and carry out `kittiwake stop`. They move with the coordinator. A
+The tasks send the stored users to the connection points, run the web, sink and pipeline processes, collect the facts
+that `kittiwake status` needs about Ray and the store, and carry out `kittiwake stop`. They move with the coordinator. A
 separate Ray actor would come back later than the coordinator, and not at all while Ray's head is down.
 """
 
@@ -88,6 +88,8 @@ class ClusterServices:
             self._repeat(self._query_store, FACTS_S)
             self._repeat(self._query_ray, FACTS_S)
             self._repeat(self._run_sinks, POLL_S)
+            if config.pipeline is not None:
+                self._repeat(self._run_pipeline, POLL_S)
             if config.web.enabled:
                 self._repeat(self._serve_page, FACTS_S)
 
@@ -192,6 +194,12 @@ class ClusterServices:
             await supervise_sinks(
                 self._config, self._run, lambda: self._in_thread(self._store.documents.get, RELOADED), log.warning
             )
+
+    async def _run_pipeline(self) -> None:
+        from actors.pipeline.supervisor import run_until_cancelled, supervised_pipeline
+
+        if self._is_recorded:  # the process finds the coordinator by its record
+            await run_until_cancelled(supervised_pipeline(self._config, log.warning))
 
     async def _serve_page(self) -> None:
         """Run the web process until cancelled."""

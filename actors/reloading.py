@@ -27,6 +27,7 @@ from cluster.admin import Admin
 from cluster.config import Config, load_config, read_yaml
 from cluster.config.changes import (
     PAYLOAD_KEYS,
+    PIPELINE_TABLES,
     differing,
     fingerprints,
     is_certificate,
@@ -76,11 +77,11 @@ def listed(keys: list[str], most: int = 50) -> str:
 
 
 def check_files(config: Config) -> None:
-    """Validate the certificates, payload rules, web files and sink secrets that a configuration names.
+    """Validate the certificates, payload rules, web files and secrets that a configuration names.
 
     Nothing is written, and no port or connection is opened. Raises ConfigError.
     """
-    from actors.sinks.files import check_secrets
+    from actors.sinks.files import check_secrets, url_of
     from actors.startup.obstacles import check_settings
 
     check_settings(config)
@@ -91,6 +92,8 @@ def check_files(config: Config) -> None:
             listening.check_files(config)
     for name, sink in config.sinks.items() if config.ray.address is None else ():
         check_secrets(name, sink)
+    if config.ray.address is None and (pipeline := config.pipeline) and pipeline.supervised and pipeline.postgres:
+        url_of(pipeline.postgres)
 
 
 def describe_file(path: str | None) -> ConfigFile:
@@ -139,6 +142,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         if is_certificate(key):
             is_same_port = key in running and key in wanted and not (has_other_listeners and key.startswith("mqtt"))
             return is_same_port and not (has_uplink and key.startswith("client_port"))
+        if key == PIPELINE_TABLES:  # adding or removing the whole section needs a restart
+            return key in running and key in wanted
         # The uplink's privacy rules were compiled for the payload rules and conditions that it started with.
         is_compiled = key in PAYLOAD_KEYS or (key.startswith("conditions.") and key in former)
         return is_live(key) and not (has_uplink and is_compiled)

@@ -327,6 +327,10 @@ class Admin:
         """
         return await self._request("sinks", {"report": report})
 
+    async def _report_pipeline(self, report: Document) -> Document:
+        """Store the report of the pipeline's process for the status, and return the `reloaded_tables` or None."""
+        return await self._request("pipeline", report)
+
     async def _receivers(self, uplink: Sequence[object] | None = None) -> Document:
         """Return whether a starting cluster `holds` its publishers, and which receivers are `waiting` or `missed`.
 

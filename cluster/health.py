@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from cluster.pipeline_status import PipelineReport
 from cluster.quantities import duration_text
 
 STALL_S = 60.0
@@ -24,16 +25,26 @@ RECENT_S = 900.0
 """How long a loss counts as recent."""
 OUTBOX_RECENT_S = 86_400.0
 """The same for uplinks and links, which run unattended and are checked less often."""
+PIPELINE_STEP_S = 300.0
+"""How long one step of the pipeline, such as a Spark job, may take."""
+PIPELINE_LAG_S = 900.0
+"""How far a table or its aggregates may be behind."""
+OVERTAKEN_S = 3600.0
+"""A table that lags is a problem from this long before retention deletes its unread rows."""
 STALLED_GAUGE = "condition_stalled_ms:"
 """Followed by a condition's name, the key under which a connection point reports how long its results have waited."""
 
-Kind = Literal["broker", "sink", "condition", "uplink", "link"]
+Kind = Literal["broker", "sink", "condition", "uplink", "link", "pipeline"]
 Cause = Literal["lost", "stalled", "problem"]
 
 _ADVICE: dict[Kind, tuple[str, str]] = {
     "sink": (
         "repair the destination or the sink's settings; `kittiwake sink test {name}` tries them",
         "`kittiwake sink list` has the counts, and `kittiwake dead-letters list` what can be sent again",
+    ),
+    "pipeline": (
+        "`kittiwake pipeline status` and the log have the details",
+        "keep the matched output longer, or give Spark more cores; `kittiwake pipeline status` has the counts",
     ),
     "condition": ("see `kittiwake condition list`, and look for a full disk or a blocking subscriber", ""),
     "uplink": (
@@ -49,7 +60,7 @@ _ADVICE: dict[Kind, tuple[str, str]] = {
 
 
 class Flow(msgspec.Struct, frozen=True):
-    """What the verdict needs to know about a sink, a condition, or one direction of an uplink or link."""
+    """What the verdict needs to know about a sink, condition or table, or one direction of an uplink or link."""
 
     kind: Kind
     name: str
@@ -121,6 +132,32 @@ def sink_flow(name: str, row: Mapping[str, Any]) -> Flow:
         last_loss=f"dead letters {row.get('dead_letters', 0):,}, dropped {row.get('dropped', 0):,} in total",
         last_loss_s=row.get("last_loss_s"),
     )
+
+
+def pipeline_flows(report: PipelineReport) -> Iterator[Flow]:
+    """Yield the flows of the pipeline's process, of each table, and of each export of aggregates."""
+    if report.state == "failed":
+        yield Flow("pipeline", "process", problems=[report.error])
+    elif report.state == "down" or report.quiet_s >= PIPELINE_STEP_S:
+        yield Flow("pipeline", "process", report.quiet_s, error=report.error or report.progress)
+    for table in report.tables:
+        problems = []
+        if table.overtaken_in_s is not None and table.overtaken_in_s < OVERTAKEN_S and table.lag_s >= STALL_S:
+            problems.append(f"retention deletes its unread rows in {duration_text(max(table.overtaken_in_s, 0))}")
+        if (lag_s := max(table.lag_s, table.aggregates_lag_s)) >= PIPELINE_LAG_S:
+            problems.append(f"it is {duration_text(lag_s)} behind")
+        yield Flow(
+            "pipeline",
+            f"table {table.name}",
+            stalled_s=report.failing_s.get(table.name, 0.0),
+            error=table.error,
+            problems=problems,
+            last_loss=f"retention has deleted {table.gaps:,} unread rows in total",
+            last_loss_s=None if table.last_gap_at_s is None else max(report.time_s - table.last_gap_at_s, 0),
+        )
+    for export in report.exports:
+        if export.error or export.lag_s >= PIPELINE_STEP_S:
+            yield Flow("pipeline", f"{export.table} to {export.to}", export.lag_s, error=export.error)
 
 
 LOSSES = {

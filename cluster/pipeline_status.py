@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 
@@ -28,3 +30,34 @@ class TableStatus(msgspec.Struct, kw_only=True):
     """How long ago the oldest commit was made that the aggregates do not include yet. 0 if they are up to date."""
     error: str = ""
     """Why the last round failed for this table, or "" if it succeeded."""
+
+
+class ExportStatus(msgspec.Struct, kw_only=True):
+    """The state of copying one table of aggregates to PostgreSQL or to the broker."""
+
+    table: str
+    """The name of the aggregates, such as `air_1h`."""
+    to: Literal["postgres", "broker"]
+    lag_s: float = 0.0
+    """How long it has been failing, or working on the same changes."""
+    error: str = ""
+
+
+class PipelineReport(msgspec.Struct, kw_only=True):
+    """What the pipeline's process reports to the coordinator."""
+
+    state: Literal["starting", "running", "failed", "down"] = "starting"
+    """`failed` if it cannot start Spark or open the log, and `down` if it does not report."""
+    pid: int | None = None
+    error: str = ""
+    """Why it has failed or is down."""
+    progress: str = ""
+    """The latest step of the current round."""
+    quiet_s: float = 0.0
+    """The time since the last step or round has ended, or if it is down, since its last report."""
+    failing_s: dict[str, float] = {}
+    """For each table whose last round has failed, how long its rounds have been failing."""
+    tables: list[TableStatus] = []
+    exports: list[ExportStatus] = []
+    time_s: float = 0.0
+    """When the report was made, in Unix seconds by the pipeline's clock."""

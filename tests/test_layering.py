@@ -24,7 +24,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
     ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts", "files"),
-    ("wire", "yaml_lines", "past", "failure_policy", "health", "quota", "pipeline_status"),
+    ("wire", "yaml_lines", "past", "failure_policy", "health", "quota"),
     ("language", "reading_time"),
     ("folding",),
     ("conditions", "payloads", "interest"),
@@ -38,7 +38,7 @@ FLOORS = (
 )
 """The components of each layer, lowest layer first. `cluster` stands for `cluster/__init__.py`, the public API."""
 
-PARTS = {"verdict": "admin"}
+PARTS = {"verdict": "admin", "pipeline_status": "health"}
 """Top-level modules of `cluster/` that count as part of another component."""
 
 EDGES = (

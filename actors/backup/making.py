@@ -90,6 +90,8 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
         output.add_segments()
     elif config.output.path is not None:
         notes.append("the matched output was left out")
+    if config.pipeline is not None:
+        notes.append("the pipeline's tables were left out; a restored cluster builds new ones from its matched output")
     time = datetime.now(UTC).isoformat(timespec="seconds")
     if config.store.url is None:
         directory, users = config.directory, config.users_file.absolute()

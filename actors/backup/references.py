@@ -24,10 +24,12 @@ _RESTORED: Final[dict[str, str | bool | None]] = {
     "output/path": OUTPUT_FOLDER,
     **dict.fromkeys(("output/endpoint", "output/region", "output/credentials_file", "store/url", "ray/address")),
     "ray/grow": False,
+    "pipeline/to": "lake",
+    **dict.fromkeys(("pipeline/endpoint", "pipeline/region", "pipeline/credentials_file", "pipeline/spark")),
 }
-"""The settings that keep a restored cluster away from the original's users, output, database and machines."""
+"""The settings that keep a restored cluster away from the original's users, output, tables, store and machines."""
 _CONFIG_PATHS: Final = re.compile(
-    r"""(client_port|web|ngsi|lanes|mqtt/listeners)/tls/\w+ | (\w+|sinks/[^/]*(/\w+)?)/\w+_file
+    r"""(client_port|web|ngsi|lanes|mqtt/listeners)/tls/\w+ | (\w+|sinks/[^/]*(/\w+)?|pipeline/postgres)/\w+_file
       | web/(ca|limits|outline) | ngsi/ca | upstream/(ca|certificate|key) | mqtt/devices(/file)? | autoscaler""",
     re.VERBOSE,
 )

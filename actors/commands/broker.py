@@ -220,6 +220,7 @@ def _hints(config: Config, endpoints: list[str], path: str | None) -> str:
 async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.launch import launch
+    from actors.pipeline.supervisor import supervised_pipeline
     from actors.reloading import reloading
     from actors.sinks.supervisor import starting_sinks
     from actors.web.addresses import address_lines
@@ -239,6 +240,7 @@ async def _up(site: Site, signals: SignalHandlers, fresh: bool, path: str | None
         wait_for_sinks = await stack.enter_async_context(starting_sinks(config, report))
         page = await stack.enter_async_context(web_child(config, report))
         await wait_for_sinks()
+        await stack.enter_async_context(supervised_pipeline(config, report))
         await stack.enter_async_context(reloading(config, file, report, None if page is None else page.update))
         for warning in await start_warnings(site):
             report(warning)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Iterator
 from importlib.util import find_spec
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from actors.commands.admin_client import open_admin
@@ -28,7 +29,8 @@ SINK_MODULES = {
 
 def config_warnings(site: Site, defined: Collection[str] = ()) -> list[str]:
     """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
-    return [f"{key}: {warning}" for key, warning in (*_of_filters(site, defined), *_of_extras(site.config))]
+    found = (*_of_filters(site, defined), *_of_pipeline(site.config), *_of_extras(site.config))
+    return [f"{key}: {warning}" for key, warning in found]
 
 
 async def start_warnings(site: Site) -> list[str]:
@@ -49,10 +51,25 @@ def _of_filters(site: Site, defined: Collection[str]) -> Iterator[tuple[str, str
     for key in () if privacy is None else ("readings", "never", "raw"):
         if getattr(privacy, key) not in (ALL, NONE, None):
             own[f"privacy.{key}"] = getattr(privacy, key)
+    for name, table in () if config.pipeline is None else config.pipeline.tables.items():
+        own |= {".".join(("pipeline.tables", name, *path)): text for path, text in table.filters.items()}
     for key, text in own.items():
         yield from ((key, hint) for hint in subscription_hints(text, {*config.conditions, *defined}))
     for text in site.settings.down.filters:  # they select among upstream's conditions, which are not known here
         yield from (("down", hint) for hint in subscription_hints(text))
+
+
+def _of_pipeline(config: Config) -> Iterator[tuple[str, str]]:
+    if (pipeline := config.pipeline) is None:
+        return
+    if not config.output.all:
+        yield "output.all", "it is false, so the pipeline's tables get only the readings that match a subscription"
+    if pipeline.postgres is not None and not any(table.every for table in pipeline.tables.values()):
+        yield "pipeline.postgres", "it receives only aggregates, and no table has `every`, such as every: [1h, 1d]"
+    if config.is_detached and pipeline.supervised and "://" not in pipeline.to:
+        yield "pipeline.to", "the pipeline moves with the coordinator, so all machines must share this folder"
+    if config.output_folder is not None and Path(pipeline.to).is_relative_to(config.output_folder):
+        yield "pipeline.to", "it is inside output.path, where other readers would take the tables for segments"
 
 
 def _of_extras(config: Config) -> Iterator[tuple[str, str]]:
@@ -61,6 +78,12 @@ def _of_extras(config: Config) -> Iterator[tuple[str, str]]:
         needed["store.url"] = SINK_MODULES["postgres"]
     if config.output.path is not None:
         needed["output.path"] = "web", ("pyarrow",)
+    if (pipeline := config.pipeline) is not None and pipeline.supervised:
+        needed["pipeline"] = "analytics", ("pyspark", "deltalake")
+        if (pipeline.spark or "").startswith("sc://"):
+            needed["pipeline.spark"] = "connect", ("grpc",)
+        if pipeline.postgres is not None:
+            needed["pipeline.postgres"] = SINK_MODULES["postgres"]
     for key, (extra, modules) in needed.items():
         if missing := next((module for module in modules if find_spec(module) is None), None):
             yield key, missing_extra("this", extra, missing)

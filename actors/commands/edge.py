@@ -20,9 +20,9 @@ from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.logs import Info, announce, logging_to_stderr, report
-from actors.startup.run_files import listed_directories, running
+from actors.startup.run_files import listed_directories, running, running_at
 from cluster.config import Config, load_config
-from cluster.health import faults_of, verdict_lines
+from cluster.health import Fault, faults_in, faults_of, verdict_lines
 from cluster.uplink.settings import BrokerSettings
 
 if TYPE_CHECKING:
@@ -129,6 +129,7 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
+    from actors.pipeline.supervisor import supervised_pipeline
     from actors.reloading import reloading
     from actors.sinks.supervisor import running_sinks
 
@@ -140,6 +141,7 @@ async def _serve(site: Site, fresh: bool, file: ConfigFile) -> None:
         broker = await stack.enter_async_context(started)
         await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
+        await stack.enter_async_context(supervised_pipeline(config, report))
         await stack.enter_async_context(reloading(config, file, report))
         for warning in await start_warnings(site):
             report(warning)
@@ -165,6 +167,15 @@ def _uplink_directory(config_path: str | None) -> Path:
     return edges[0] if len(edges) == 1 else chosen_config(config_path).directory
 
 
+def _pipeline_faults(directory: Path) -> list[Fault]:
+    from actors.commands.admin_client import read_status
+
+    broker = running_at(directory.absolute())
+    if broker is None or broker.config.pipeline is None:
+        return []
+    return [one for one in faults_in(run(lambda _: read_status(broker.config))) if one.kind == "pipeline"]
+
+
 @edge.command(short_help="Show the uplink, the outbox and the counters.")
 @cluster_option
 @json_option
@@ -175,12 +186,13 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
 
     Exit code 1 if no uplink runs, if waiting readings have made no progress for a minute, if it has been cut for longer
     than --max-cut, if a reading was dropped or refused within a day, or if there is a problem such as a full disk or
-    invalid privacy rules.
+    invalid privacy rules, or if the pipeline is unhealthy.
     """
     from actors.edge.control import uplink_report
 
-    found = uplink_report(_uplink_directory(config_path))
-    faults = faults_of(found.flows("uplink"), max_cut)
+    directory = _uplink_directory(config_path)
+    found = uplink_report(directory)
+    faults = faults_of(found.flows("uplink"), max_cut) + _pipeline_faults(directory)
     document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(found) | {"health": faults}))
     click.echo(document if as_json else "\n".join([*found.lines(), *verdict_lines(faults)]))
     ctx.exit(1 if faults else 0)

@@ -23,9 +23,9 @@ from cluster.errors import ConfigError
 def reload(ctx: click.Context, config_path: str | None, as_json: bool) -> None:
     """Read the cluster's configuration file again, and apply what can change while it runs. Clients stay connected.
 
-    That is: conditions, sinks, payload rules, the device table, most limits, certificates and web settings. Other
-    changes are listed, and take effect at the next start. An invalid file changes nothing. SIGHUP to `kittiwake up` or
-    `kittiwake edge` does the same.
+    That is: conditions, sinks, the pipeline's tables, payload rules, the device table, most limits, certificates and
+    web settings. Other changes are listed, and take effect at the next start. An invalid file changes nothing. SIGHUP
+    to `kittiwake up` or `kittiwake edge` does the same.
 
     Exit code 1 if the file is invalid or a change is not in effect after 30 seconds. A change that needs a restart is
     not an error.

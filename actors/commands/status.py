@@ -45,8 +45,8 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     With ray.address, the status also lists the machines, and says whether any one of them may be lost now.
 
     Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, if a process is lost or
-    waiting for disk space or for the store, if data were lost recently, or if a sink, condition, uplink or link with
-    waiting data has made no progress for a minute. The last lines give each cause and the next step.
+    waiting for disk space or for the store, if data were lost recently, or if a sink, condition, uplink, link or table
+    with waiting data has made no progress for a minute. The last lines give each cause and the next step.
 
     \b
     kittiwake status
@@ -114,6 +114,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *output_line(view.status, config),
             *retained_line(view.status),
             *sink_lines(view.status),
+            *pipeline_line(view.status),
             *uplink_line(config),
             *local_users_warning(config),
             *([f"the users are unchanged: {failed}"] if failed else []),
@@ -128,6 +129,13 @@ def sink_lines(document: Mapping[str, Any]) -> list[str]:
         for name, one in document.get("sinks", {}).items()
         if one["state"] not in ("running", "disabled")
     ]
+
+
+def pipeline_line(document: Mapping[str, Any]) -> list[str]:
+    if (report := document.get("pipeline")) is None:
+        return []
+    rows, unread = (sum(one[key] for one in report["tables"]) for key in ("rows", "lag_rows"))
+    return [f"pipeline {report['state']}: {rows:,} rows, {unread:,} unread; see `kittiwake pipeline status`"]
 
 
 def uplink_line(config: Config) -> list[str]:

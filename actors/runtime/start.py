@@ -163,6 +163,7 @@ def _export_cluster(
         yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
         yield from health_series(machine.faults())
         yield from machine.sinks.series()
+        yield from machine.pipeline.series()
         yield from more()
 
     def targets() -> bytes | None:

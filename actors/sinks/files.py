@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from actors.secret_files import read_secret_file
+from cluster.config.pipeline import PipelinePostgres
 from cluster.config.sinks import AppriseSink, PostgresSink, Sink, WebhookSink, with_resolved_files
 from cluster.errors import ConfigError
 
@@ -15,7 +16,7 @@ def read_setting(path: str) -> str:
     return text
 
 
-def url_of(settings: WebhookSink | AppriseSink | PostgresSink) -> str:
+def url_of(settings: WebhookSink | AppriseSink | PostgresSink | PipelinePostgres) -> str:
     return settings.url or "" if settings.url_file is None else read_setting(settings.url_file)
 
 

@@ -38,7 +38,6 @@ PARTITION_S = 86_400.0
 """The age up to which a row waits for its partition."""
 BUILT_IN_COLUMNS = {"time": "timestamptz", "publisher": "text", "sequence": "bigint"}
 CONNECTION_DEFAULTS = {
-    "application_name": "kittiwake-sink",
     "target_session_attrs": "read-write",  # of several hosts, use the primary
     "connect_timeout": 10,
     "keepalives_idle": 15,
@@ -48,7 +47,7 @@ CONNECTION_DEFAULTS = {
 ROW_ERRORS = (psycopg.DataError, psycopg.IntegrityError, errors.ProgramLimitExceeded, errors.RaiseException)
 """The errors that blame a row, so that a retry would fail too."""
 
-_SETTINGS = """
+TRANSACTION_SETTINGS = """
 SET LOCAL timezone = 'UTC';
 SET LOCAL idle_in_transaction_session_timeout = '60s';
 SET LOCAL lock_timeout = '60s';
@@ -73,11 +72,7 @@ class PostgresDestination(Destination):
     batch_size = 4096
 
     def __init__(self, sink: str, settings: PostgresSink, session: str, *, is_trial: bool = False) -> None:
-        try:
-            self._parameters: dict[str, Any] = CONNECTION_DEFAULTS | conninfo_to_dict(url_of(settings))
-        except psycopg.Error:  # its message can quote the password
-            raise ConfigError("the URL is not of the form postgresql://USER[:PASSWORD]@HOST[:PORT]/DATABASE") from None
-        self._parameters["client_encoding"] = "UTF8"  # the server converts, and refuses only the row that it cannot
+        self._parameters = connection_parameters(url_of(settings), "kittiwake-sink")
         self._sink, self._session, self._table_name = sink, session, settings.table
         self._is_trial = is_trial
         self._named = {name: _converters(kind) for name, kind in settings.columns.items()}
@@ -107,13 +102,13 @@ class PostgresDestination(Destination):
             raise
         except (psycopg.Error, DeliveryError) as error:
             await self.close()
-            raise error if isinstance(error, DeliveryError) else DeliveryError(_describe(error)) from None
+            raise error if isinstance(error, DeliveryError) else DeliveryError(describe_error(error)) from None
         return len(batch)
 
     async def _commit(self, connection: Connection, batch: Sequence[Notification], timer: asyncio.TimerHandle) -> None:
         self._notices.clear()
         async with connection.transaction(force_rollback=self._is_trial):
-            await connection.execute(_SETTINGS)
+            await connection.execute(TRANSACTION_SETTINGS)
             table = self._table or await prepare_table(connection, self._table_name, self._columns)
             if table.unfilled and not self._has_warned:
                 self._has_warned, names = True, ", ".join(table.unfilled)
@@ -128,7 +123,7 @@ class PostgresDestination(Destination):
                     await self._insert(connection, table, new)
                 except psycopg.Error as error:
                     has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
-                    raise self._blame(error, table, new, has_broken)(_describe(error)) from error
+                    raise self._blame(error, table, new, has_broken)(describe_error(error)) from error
                 await ledger.record(connection, new)
         check_replicated(self._notices)
         if not self._is_trial:  # only now, because a rollback also removes the tables that the transaction created
@@ -182,7 +177,17 @@ class PostgresDestination(Destination):
             await connection.close()
 
 
-def _describe(error: psycopg.Error) -> str:
+def connection_parameters(url: str, application: str) -> dict[str, Any]:
+    """Return the libpq parameters for a user's database. Raises ConfigError."""
+    try:
+        given = conninfo_to_dict(url)
+    except psycopg.Error:  # its message can quote the password
+        raise ConfigError("the URL is not of the form postgresql://USER[:PASSWORD]@HOST[:PORT]/DATABASE") from None
+    # With this encoding the server converts, and refuses only the row that it cannot.
+    return CONNECTION_DEFAULTS | {"application_name": application} | given | {"client_encoding": "UTF8"}
+
+
+def describe_error(error: psycopg.Error) -> str:
     return " ".join((error.diag.message_primary or str(error)).split())[:ERROR_CHARACTERS]
 
 

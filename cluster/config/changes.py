@@ -28,6 +28,8 @@ LIVE_LIMITS = {
 The others are promised to connected clients, or must be equal in all layers for the publications in flight.
 """
 PAYLOAD_KEYS = ("mqtt.payloads", "mqtt.devices")
+PIPELINE_TABLES = "pipeline.tables"
+"""The pipeline's only live key. The others need a new Spark session, or have secrets, which a reload would store."""
 _WEB_SOCKET = ("web.enabled", "web.host", "web.port")
 _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
 
@@ -45,7 +47,7 @@ def values_by_key(document: Mapping[str, Any]) -> dict[str, Any]:
         elif isinstance(value, dict) and (depth or _CERTIFICATE.fullmatch(f"{key}.key")):
             for name, inner in value.items():
                 yield from flatten(f"{key}.{name}", inner, 0)
-        else:
+        elif (key, value) != ("pipeline", None):  # a running cluster of an earlier release lacks this key
             yield key, value
 
     return dict(one for key, value in document.items() for one in flatten(key, value, 1))
@@ -74,7 +76,7 @@ def is_live(key: str) -> bool:
     section, _, name = key.partition(".")
     if section in ("conditions", "sinks", "web"):
         return key not in _WEB_SOCKET
-    return key in PAYLOAD_KEYS or name in LIVE_LIMITS.get(section, ()) or is_certificate(key)
+    return key in (*PAYLOAD_KEYS, PIPELINE_TABLES) or name in LIVE_LIMITS.get(section, ()) or is_certificate(key)
 
 
 def changed_document(config: Config, changes: Changes) -> dict[str, Any]:

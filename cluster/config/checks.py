@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 
 from cluster.config.listeners import ListeningPort
+from cluster.config.pipeline import pipeline_errors
 from cluster.config.ports import MAIN_PORTS, port_collisions
 from cluster.config.sections import MAX_SLOTS, Config
 from cluster.config.sinks import SINKS_MAX, sink_errors
@@ -62,6 +63,27 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
                 yield ("sinks", name, sink.kind, "payload"), reason
         except FilterError as error:
             yield path, str(error)
+
+
+def wrong_pipeline(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
+    """Yield the path and the reason for each error in the pipeline."""
+    if config.pipeline is None:
+        return
+    from cluster.folding.subscription import read_subscription
+    from cluster.language.context import names_in
+    from cluster.language.filter import read_filter
+
+    yield from ((("pipeline", *path), reason) for path, reason in pipeline_errors(config.pipeline))
+    if config.output.path is None:
+        yield ("output", "path"), "the pipeline reads the matched output, so this cannot be null"
+    for name, table in config.pipeline.tables.items():
+        for path, text in table.filters.items():
+            try:
+                if names_in(text) or read_subscription(text, config.filter_limits)[0].strip() != text.strip():
+                    raise FilterError("needs a plain filter, without $names, `since` or a rule; `every` aggregates")
+                read_filter(text, config.filter_limits)
+            except FilterError as error:
+                yield ("pipeline", "tables", name, *path), str(error)
 
 
 def contradictions(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:

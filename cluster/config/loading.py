@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from cluster.config.base import Settings
-from cluster.config.checks import contradictions, wrong_conditions, wrong_sinks
+from cluster.config.checks import contradictions, wrong_conditions, wrong_pipeline, wrong_sinks
 from cluster.config.documents import path_of, place_of, problem_at, read_lines, read_yaml, settings_from
 from cluster.config.listeners import MqttDevices, TlsFiles
 from cluster.config.machines import LaneTls
+from cluster.config.pipeline import TableSettings
 from cluster.config.sections import DATA_FILE, LOCAL_OUTPUT, ChainedCondition, Config
 from cluster.config.sinks import Sink, with_resolved_files
 from cluster.config.web import SHIPPED_OUTLINES
@@ -58,6 +59,8 @@ def config_from(
     sinks = document.get("sinks") if isinstance(document, dict) else None
     for name, given in sinks.items() if isinstance(sinks, dict) else ():
         settings_from(given, Sink, source, lines, ("sinks", name))
+    if isinstance(document, dict) and isinstance(document.get("pipeline"), dict):
+        document = _with_pipeline_defaults(document, source, lines)
     config = settings_from({} if document is None else document, Config, source, lines)
     found = [
         f"{place_of(source, lines, path_of(name))}{name}: {text}" for name, text in contradictions(config, guarded)
@@ -65,9 +68,23 @@ def config_from(
     wrong = wrong_conditions(config) if config.conditions else ()
     found += [problem_at(source, lines, ("conditions", name), text) for name, text in wrong]
     found += [problem_at(source, lines, *one) for one in (wrong_sinks(config) if config.sinks else ())]
+    found += [problem_at(source, lines, *one) for one in wrong_pipeline(config)]
     if found:
         raise ConfigError("\n".join(found))
     return config
+
+
+def _with_pipeline_defaults(document: dict[str, Any], source: str, lines: Lines | None) -> dict[str, Any]:
+    """Validate each table of the pipeline, and add the settings of the output that the pipeline reads."""
+    pipeline, output = document["pipeline"], document.get("output", {})
+    if isinstance(tables := pipeline.get("tables"), dict):
+        pipeline = pipeline | {"tables": {name: {} if one is None else one for name, one in tables.items()}}
+        for name, given in pipeline["tables"].items():
+            settings_from(given, TableSettings, source, lines, ("pipeline", "tables", name))
+    if isinstance(output, dict):
+        defaults = {"all": True} if "path" in output else msgspec.structs.asdict(LOCAL_OUTPUT)
+        output = defaults | output
+    return document | {"pipeline": pipeline, "output": output}
 
 
 def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
@@ -120,6 +137,10 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     output = msgspec.structs.replace(config.output, credentials_file=from_folder(config.output.credentials_file))
     sinks = {name: with_resolved_files(sink, from_folder) for name, sink in config.sinks.items()}
     config = msgspec.structs.replace(config, output=output, sinks=sinks)
+    if (pipeline := config.pipeline) is not None:
+        to = pipeline.to if "://" in pipeline.to else from_folder(pipeline.to)
+        pipeline = with_resolved_files(msgspec.structs.replace(pipeline, to=to), from_folder)
+        config = msgspec.structs.replace(config, pipeline=pipeline)
     listeners = [msgspec.structs.replace(one, tls=tls_from_folder(one.tls)) for one in config.mqtt.listeners]
     config = msgspec.structs.replace(config, mqtt=msgspec.structs.replace(config.mqtt, listeners=listeners))
     if devices := config.mqtt.devices:

@@ -52,6 +52,11 @@ class TableSettings(Settings, frozen=True):
         """The filter in the filter language, which has no `*`."""
         return "true" if self.filter.strip() == "*" else self.filter
 
+    @property
+    def filters(self) -> dict[tuple[str, ...], str]:
+        """The selection and the expectations, by their paths below the table."""
+        return {("filter",): self.selection} | {("expect", name): text for name, text in self.expect.items()}
+
 
 class PipelinePostgres(Settings, frozen=True):
     """The PostgreSQL database that receives the aggregates, for Grafana.

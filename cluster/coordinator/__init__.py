@@ -40,6 +40,7 @@
     reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points
     sinks              keeps the sink process's latest report
+    pipeline           keeps the latest report of the pipeline's process
     start_gate         makes publishers wait until the receivers of a starting cluster are ready
     health             collects the facts for the health verdict
     requests           dispatches operator requests

@@ -1,4 +1,4 @@
-"""Collects the facts for the health verdict (`cluster/health.py`) from the slices, the sinks and the uplink."""
+"""Collects the facts for the health verdict (`cluster/health.py`) from the slices, sinks, pipeline and uplink."""
 
 from __future__ import annotations
 
@@ -8,16 +8,28 @@ from typing import Any
 
 import msgspec
 
+from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
 from cluster.coordinator.start_gate import StartGate
-from cluster.health import LOSSES, STALLED_GAUGE, Fault, Flow, broker_faults, faults_of, sink_flow, start_faults
+from cluster.health import (
+    LOSSES,
+    STALLED_GAUGE,
+    Fault,
+    Flow,
+    broker_faults,
+    faults_of,
+    pipeline_flows,
+    sink_flow,
+    start_faults,
+)
 
 
 class HealthWatch:
     """Remembers when things happened, which the counters and states alone do not show."""
 
-    def __init__(self, shared: SharedState, sinks: SinkReports, gate: StartGate) -> None:
+    def __init__(self, shared: SharedState, sinks: SinkReports, pipeline: PipelineReports, gate: StartGate) -> None:
+        self.pipeline = pipeline
         self._shared = shared
         self._sinks = sinks
         self._gate = gate
@@ -89,6 +101,8 @@ class HealthWatch:
                 yield Flow("condition", name, self._age_s(self._idle_ms[name]), error=error)
             elif stalled_ms := sum(at.counters.get(STALLED_GAUGE + name, 0) for at in shared.records.values()):
                 yield Flow("condition", name, stalled_ms / 1000, error="its results are not accepted")
+        if (report := self.pipeline.latest()) is not None:
+            yield from pipeline_flows(report)
         if self._uplink and shared.now_ms - self._uplink_heard_ms > SILENT_MS:
             silent_s = self._age_s(self._uplink_heard_ms)
             yield Flow("uplink", self._uplink[0].name, silent_s, error="its process does not report")

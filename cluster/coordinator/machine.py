@@ -40,6 +40,7 @@ from cluster.coordinator.measures import ClusterMeasures
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.nodes import Machines
 from cluster.coordinator.operations import Operations
+from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.placement import Placement
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
@@ -161,7 +162,8 @@ class Coordinator:
         self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
         self._gate = StartGate(shared, config, self.sinks, awaited)
-        self.health = HealthWatch(shared, self.sinks, self._gate)
+        self.pipeline = PipelineReports(shared, config)
+        self.health = HealthWatch(shared, self.sinks, self.pipeline, self._gate)
         self._requests = OperatorRequests(
             shared, operations, scaling, queries, users, conditions, self.drains, self.sinks, self.reloads, self.health
         )
@@ -355,6 +357,8 @@ class Coordinator:
         document["drains"] = self.drains.all_progress()
         if sinks := self.sinks.answer()["sinks"]:
             document["sinks"] = sinks
+        if (pipeline := self.pipeline.latest()) is not None:
+            document["pipeline"] = msgspec.to_builtins(pipeline)
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         return document | {"environment": self.environment} if self.environment else document
 

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from cluster.config.changes import PIPELINE_TABLES
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
 from cluster.coordinator.health import HealthWatch
@@ -93,6 +94,9 @@ class OperatorRequests:
                     document = self.referrals.answer(request.arguments)
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
+                case "pipeline":
+                    self._health.pipeline.record(arguments)
+                    document = {"reloaded_tables": self._reloads.changes.get(PIPELINE_TABLES)}
                 case "receivers":
                     document = self._health.answer(arguments.get("uplink"))
                 case "failed_logins":

@@ -617,6 +617,33 @@ SINKS = (
     ),
 )
 
+PIPELINE_UP = _gauge(
+    "pipeline_up", COORDINATOR, "1 while the pipeline runs, and 0 while it starts, has failed or is gone.", labels=()
+)
+PIPELINE_QUIET = _gauge(
+    "pipeline_quiet_seconds", COORDINATOR, "Time since the pipeline has last finished a step.", labels=()
+)
+PIPELINE_TABLES = tuple(
+    make(f"pipeline_{name}", COORDINATOR, text, key, labels=("table",))
+    for make, name, key, text in (
+        (_counter, "rows", "rows", "Rows in a table of the pipeline."),
+        (_counter, "rescued", "rescued", "Values that did not fit their column, and went to `_rescued`."),
+        (_counter, "rejected", "rejected", "Rows that failed an expectation."),
+        (_counter, "gap_rows", "gaps", "Rows that retention deleted before a table had read them."),
+        (_gauge, "lag_rows", "lag_rows", "Rows of the matched output that a table has not read."),
+        (_gauge, "lag_seconds", "lag_s", "Age of the oldest row that a table has not read."),
+        (_gauge, "aggregates_lag_seconds", "aggregates_lag_s", "How far the aggregates are behind their table."),
+        (_gauge, "overtaken_in_seconds", "overtaken_in_s", "Time until retention deletes an unread row, or +Inf."),
+    )
+)
+PIPELINE_EXPORT_LAG = _gauge(
+    "pipeline_export_lag_seconds",
+    COORDINATOR,
+    "How long changed aggregates have been waiting to reach `postgres` or the `broker`.",
+    labels=("table", "to"),
+)
+PIPELINE = (PIPELINE_UP, PIPELINE_QUIET, *PIPELINE_TABLES, PIPELINE_EXPORT_LAG)
+
 AUTOSCALER = (
     _gauge(
         "desired_replicas",
@@ -676,6 +703,7 @@ METRICS: tuple[Metric, ...] = (
     *OUTPUT,
     HEALTH,
     *SINKS,
+    *PIPELINE,
     *AUTOSCALER,
 )
 BY_NAME: Mapping[str, Metric] = {metric.name: metric for metric in METRICS}

@@ -7,7 +7,9 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from cluster.messages import COORDINATOR
-from cluster.metrics.catalogue import AUTOSCALER, HEALTH, METRICS, SINKS, SLICE_LABELS, Kind, Metric
+from cluster.metrics.catalogue import AUTOSCALER, HEALTH, METRICS, PIPELINE, SINKS, SLICE_LABELS, Kind, Metric
+
+_REPORTED_APART = (*AUTOSCALER, *SINKS, *PIPELINE, HEALTH)
 
 Values = Mapping[tuple[str, ...], float]
 
@@ -33,7 +35,7 @@ def series_of(
     counters, which are exported as 0 before their first event.
     """
     for metric in METRICS:
-        if layer not in metric.layers or metric in AUTOSCALER or metric in SINKS or metric is HEALTH:
+        if layer not in metric.layers or metric in _REPORTED_APART:
             continue
         for value, key in metric.values.items():
             own = (layer, str(slot)) if metric.labels[:2] == SLICE_LABELS else ()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal, cast
 
 from grafana_foundation_sdk.builders import common as common_builders
 from grafana_foundation_sdk.builders import dashboard as builders
@@ -22,6 +22,7 @@ WIDTH = 24
 
 SOURCE = models.DataSourceRef(type_val="prometheus", uid="${source}")
 """The data source comes from a dashboard variable, so that the dashboards work with any Prometheus."""
+SQL_SOURCE = models.DataSourceRef(type_val="grafana-postgresql-datasource", uid="${source}")
 
 Kind = Literal["lines", "stacked", "steps", "stacked_steps", "number", "heatmap"]
 """The panel type. `steps` is a step chart, and `number` shows only the latest value."""
@@ -31,7 +32,7 @@ Color = Literal["green", "yellow", "orange", "red", "blue", "text"]
 
 @dataclass(frozen=True)
 class Query:
-    """A PromQL expression and its legend template, which may contain `{{label}}`."""
+    """A PromQL expression and its legend template, which may contain `{{label}}`, or an SQL query."""
 
     expr: str
     legend: str = ""
@@ -83,6 +84,8 @@ class Board:
     """A dashboard. `by_layer` adds the variable `$layer`, for use as `layer=~"$layer"`.
 
     `by_edge` replaces `$cluster` with `$edge`, which selects any number of edges and links.
+
+    A dashboard with `sql_variables` (names and queries) reads PostgreSQL. Its last variable takes several values.
     """
 
     uid: str
@@ -92,6 +95,19 @@ class Board:
     marks: tuple[Mark, ...] = ()
     by_layer: bool = False
     by_edge: bool = False
+    sql_variables: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True)
+class SqlTarget:
+    """A query of the PostgreSQL data source, for which the SDK has no builder."""
+
+    ref_id: str
+    sql: str
+
+    def build(self) -> Any:
+        fixed = {"datasource": SQL_SOURCE, "editorMode": "code", "format": "time_series", "rawQuery": True}
+        return fixed | {"refId": self.ref_id, "rawSql": self.sql}
 
 
 TAG = "kittiwake"
@@ -117,9 +133,16 @@ def to_grafana(board: Board) -> models.Dashboard:
             .as_dropdown(True)
             .keep_time(True)
         )
-        .with_variable(builders.DatasourceVariable("source").label("Prometheus").type("prometheus"))
     )
-    if board.by_edge:
+    source, label = (SQL_SOURCE, "PostgreSQL") if board.sql_variables else (SOURCE, "Prometheus")
+    made.with_variable(builders.DatasourceVariable("source").label(label).type(str(source.type_val)))
+    if board.sql_variables:
+        variables = [_variable(name, query).datasource(SQL_SOURCE) for name, query in board.sql_variables]
+        variables[-1].multi(True).include_all(True)
+        for variable in variables:
+            made.with_variable(variable)
+        made.time("now-7d", "now").refresh("1m")
+    elif board.by_edge:
         edges = _variable("edge", "label_values(kittiwake_uplink_connected, cluster)")
         made.with_variable(edges.multi(True).include_all(True).all_value(".*"))  # a link may lack the label
     else:
@@ -147,7 +170,7 @@ def to_grafana(board: Board) -> models.Dashboard:
             if left + panel.width > WIDTH:
                 top, left, tallest = top + tallest, 0, 0
             place = models.GridPos(h=panel.height, w=panel.width, x=left, y=top)
-            made.with_panel(_panel(panel).id(number).grid_pos(place))
+            made.with_panel(_panel(panel, source).id(number).grid_pos(place))
             left, tallest = left + panel.width, max(tallest, panel.height)
         top += tallest
     return made.build()
@@ -164,9 +187,9 @@ def _variable(name: str, query: str) -> builders.QueryVariable:
     )
 
 
-def _panel(panel: Panel) -> Builder:
+def _panel(panel: Panel, source: models.DataSourceRef) -> Builder:
     made: Builder = _KINDS[panel.kind](panel)
-    made.title(panel.title).description(panel.description).datasource(SOURCE).unit(panel.unit).no_value(panel.empty)
+    made.title(panel.title).description(panel.description).datasource(source).unit(panel.unit).no_value(panel.empty)
     if panel.minimum is not None and panel.kind != "heatmap":
         made.min(panel.minimum)
     if panel.maximum is not None:
@@ -176,6 +199,9 @@ def _panel(panel: Panel) -> Builder:
     steps = [models.Threshold(None, panel.base), *(models.Threshold(value, color) for value, color in panel.thresholds)]
     made.thresholds(builders.ThresholdsConfig().mode(models.ThresholdsMode.ABSOLUTE).steps(steps))
     for place, query in enumerate(panel.queries):
+        if source is SQL_SOURCE:
+            made.with_target(cast("Any", SqlTarget(chr(ord("A") + place), query.expr)))
+            continue
         target = prometheus.Dataquery().ref_id(chr(ord("A") + place)).datasource(SOURCE).expr(query.expr)
         # The last value of a range would still show a cluster that has vanished.
         target = target.instant() if panel.kind == "number" else target.range()

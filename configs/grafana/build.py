@@ -9,7 +9,7 @@ from pathlib import Path
 
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 
-from configs.grafana import access, clients, edges, layers, overview, rules, scaling, transitions
+from configs.grafana import access, clients, edges, layers, overview, readings, rules, scaling, transitions
 from configs.grafana.boards import Board, to_grafana
 
 FOLDER = Path(__file__).with_name("dashboards")
@@ -22,6 +22,7 @@ BOARDS: tuple[Board, ...] = (
     access.BOARD,
     rules.BOARD,
     edges.BOARD,
+    readings.BOARD,
 )
 
 

@@ -439,6 +439,67 @@ groups:
             The sink delivers, but its destination accepts notifications more slowly than they arrive. Narrow the sink's
             filter, or speed up the destination. `kittiwake sink list` shows the progress.
 
+  - name: kittiwake-pipeline
+    rules:
+      # A restart, with the start of Spark, takes less than five minutes.
+      - alert: KittiwakePipelineDown
+        expr: kittiwake_pipeline_up == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The pipeline has not been running for 5 minutes"
+          description: >-
+            `kittiwake pipeline status` shows the error, such as a missing Java or an unreachable Spark cluster. The
+            readings wait in the matched output until its retention deletes them.
+      # A step is one Spark job on a bounded number of rows. The process restarts itself after 15 minutes.
+      - alert: KittiwakePipelineHangs
+        expr: kittiwake_pipeline_quiet_seconds > 600 and kittiwake_pipeline_up == 1
+        labels: {severity: ticket}
+        annotations:
+          summary: "The pipeline has not finished a step for {{ $value | humanizeDuration }}"
+          description: >-
+            `kittiwake pipeline status` shows the step. Usually the Spark cluster has no free executor, or the storage
+            of the tables does not answer.
+      # The delay leaves time to catch up after an outage or a rebuild.
+      - alert: KittiwakePipelineLags
+        expr: >-
+          kittiwake_pipeline_lag_seconds > 300 or kittiwake_pipeline_aggregates_lag_seconds > 300
+          or kittiwake_pipeline_export_lag_seconds > 300
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The table {{ $labels.table }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            `kittiwake pipeline status` shows which step is behind, and its error. If there is no error, give Spark more
+            cores, or narrow the table's filter.
+      # Six hours leave time to react. A table that keeps up is not in danger, however short the retention.
+      - alert: KittiwakePipelineOvertakenSoon
+        expr: kittiwake_pipeline_overtaken_in_seconds < 21600 and kittiwake_pipeline_lag_seconds > 300
+        labels: {severity: page}
+        annotations:
+          summary: "Retention deletes unread rows of the table {{ $labels.table }} in {{ $value | humanizeDuration }}"
+          description: >-
+            These rows will never reach the table. Repair the pipeline, whose error `kittiwake pipeline status` shows,
+            or raise the retention in the configuration's section `output`.
+      # One rescued value usually means that a device has changed an attribute's type.
+      - alert: KittiwakePipelineRescues
+        expr: increase(kittiwake_pipeline_rescued_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Values do not fit their columns in the table {{ $labels.table }}"
+          description: >-
+            They are in the column `_rescued`, and the aggregates omit them. Correct the device, or declare the type in
+            the table's `columns` and run `kittiwake pipeline rebuild`.
+      # Expectations exist to reject a few rows. More than one in ten points to a broken device or expectation.
+      - alert: KittiwakePipelineRejects
+        expr: 9 * increase(kittiwake_pipeline_rejected_total[15m]) > increase(kittiwake_pipeline_rows_total[15m])
+        labels: {severity: ticket}
+        annotations:
+          summary: "More than 10 % of the rows for the table {{ $labels.table }} fail an expectation"
+          description: >-
+            The table of the same name with the suffix `_rejected` has these rows, and the expectation that each has
+            failed. Correct the device, or correct `expect` and run `kittiwake pipeline rebuild`.
+
   - name: kittiwake-edges
     rules:
       # The outbox bridges short outages, which are normal on a mobile network.

@@ -23,6 +23,7 @@ from actors.edge.settings import EdgeSettings
 from autoscaler.policy import ScalingPolicy
 from cluster import sdk
 from cluster.config import Settings
+from cluster.config.pipeline import PipelineSettings
 from cluster.config.sinks import Sink
 from cluster.messages import COORDINATOR
 from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
@@ -53,6 +54,8 @@ def configuration():
         yield table(("key", "default", "description"), rows)
     yield "## sinks"
     yield from _keys("sinks.NAME", Sink, {})
+    yield "## pipeline"
+    yield from _keys("pipeline", PipelineSettings, {})
 
 
 def metrics():
@@ -246,6 +249,7 @@ TOPICS = {
         Topic("conditions", "Conditions", "kittiwake condition"),
         Topic("sinks", "Sinks and dead letters", "kittiwake (sink|dead-letters)"),
         Topic("diagnosis", "Diagnosing filters", "kittiwake (check|why|trace|busiest)"),
+        Topic("pipeline", "Pipeline", "kittiwake pipeline"),
         Topic("analyse-limits", "Analyses of limit values", "kittiwake analyse (exceedances|report)"),
         Topic("analyse", "Analyses", "kittiwake analyse"),
         Topic("output", "Matched output", "kittiwake output"),
@@ -255,6 +259,7 @@ TOPICS = {
         Topic("clients", "Client settings", "client_port|client_limits|filters|mqtt|folding"),
         Topic("storage", "Storage settings", "durable|valid|output"),
         Topic("sinks", "Sink settings", "sinks|`sinks"),
+        Topic("pipeline", "Pipeline settings", "pipeline|`pipeline"),
         Topic("web", "Web settings", "web|ngsi"),
     ),
     "reference/policies.md": (

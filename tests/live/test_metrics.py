@@ -17,7 +17,7 @@ from actors.launch import Broker, launch
 from actors.monitoring.discovery import FILE_NAME
 from cluster.config import ClientPort, Config, Metrics
 from cluster.messages import DATA_LAYERS
-from cluster.metrics import AUTOSCALER, METRICS, OUTPUT, SINKS, Kind
+from cluster.metrics import AUTOSCALER, METRICS, OUTPUT, PIPELINE, SINKS, Kind
 from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.test_recovery import TWO, member, strike
 from tests.live.traffic import traffic
@@ -153,7 +153,8 @@ def test_every_slice_is_found_and_scraped_and_its_books_hold(tmp_path: Path) -> 
                         series[name] = series.get(name, 0) + 1
                 assert max(series.values()) <= SERIES_MOST
                 exported = {name if name in NAMES else name.rpartition("_")[0] for name in series}
-                always = {metric.name for metric in METRICS if metric not in (*OUTPUT, *SINKS, *AUTOSCALER)} - TLS
+                optional = (*OUTPUT, *SINKS, *PIPELINE, *AUTOSCALER)
+                always = {metric.name for metric in METRICS if metric not in optional} - TLS
                 assert not always - exported
             scrapes = await settled(known.values())
             for outcome in ("matched", "unmatched", "rejected"):

@@ -24,7 +24,7 @@ from actors.monitoring.rendering import render
 from actors.monitoring.rendering.prometheus import Prometheus, Series
 from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, Transitions
-from cluster.metrics import OUTPUT, SINKS
+from cluster.metrics import OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.processes import PATIENCE_S, PATIENT
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
@@ -48,7 +48,7 @@ NOT_HERE = {
     "kittiwake_karp_flatt",
     "kittiwake_certificate_expires_seconds",
     "kittiwake_lanes_certificate_expires_seconds",
-    *(metric.name for metric in SINKS),
+    *(metric.name for metric in (*SINKS, *PIPELINE)),
     *(metric.name for metric, _ in UPLINK_METRICS),
 }
 """Metrics that may be absent, because the run is too short for the autoscaler's model and the cluster has no TLS.
@@ -62,7 +62,7 @@ T = TypeVar("T")
 
 def boards() -> Iterator[tuple[str, str]]:
     """Yield (where, expression) for each query of a panel and each annotation."""
-    for path in sorted(render.FOLDER.glob("*.json")):
+    for path in render.prometheus_boards():
         board = json.loads(path.read_text(encoding="utf-8"))
         for panel in render.panels(board):
             for target in panel["targets"]:

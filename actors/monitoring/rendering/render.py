@@ -44,6 +44,11 @@ class Window:
         return filled(expr, scrape_s=self.scrape_s, step_s=self.step_s, cluster=self.cluster)
 
 
+def prometheus_boards() -> list[Path]:
+    """Return the files of all dashboards except that of the readings, which queries PostgreSQL."""
+    return sorted(path for path in FOLDER.glob("*.json") if path.stem != "readings")
+
+
 def panels(board: Document) -> list[Document]:
     """Return all panels of a dashboard, including those in collapsed rows."""
     found: list[Document] = []
@@ -88,7 +93,7 @@ def render(boards: Iterable[Path], prometheus: Prometheus, window: Window, to: P
 
 
 def main(arguments: list[str] | None = None) -> int:
-    known = sorted(path.stem for path in FOLDER.glob("*.json"))
+    known = [path.stem for path in prometheus_boards()]
     parser = argparse.ArgumentParser(
         prog="python -m actors.monitoring.rendering.render",
         description="Draw the dashboards' panels from a running Prometheus.",

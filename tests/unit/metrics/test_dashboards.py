@@ -18,6 +18,7 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models import dashboard as models
 
+from actors.monitoring.rendering.render import prometheus_boards
 from configs.grafana import build
 from configs.grafana.boards import WIDTH
 from configs.grafana.build import BOARDS, FOLDER, stale
@@ -27,7 +28,7 @@ from tests.unit.metrics.test_rules import ALERTS, RECORDED
 
 register_default_plugins()
 
-FILES = sorted(FOLDER.glob("*.json"))
+FILES = prometheus_boards()
 Document = dict[str, Any]
 
 
@@ -55,7 +56,7 @@ def expressions(path: Path) -> list[str]:
 
 def test_the_committed_files_are_current() -> None:
     assert not stale(), "run python -m configs.grafana.build"
-    assert len(FILES) == len(BOARDS) == 8
+    assert len(FILES) + 1 == len(BOARDS) == 9
 
 
 def test_what_is_not_current_is_named_and_written_anew(
@@ -64,7 +65,7 @@ def test_what_is_not_current_is_named_and_written_anew(
     monkeypatch.setattr(build, "FOLDER", tmp_path)
     (tmp_path / "former.json").write_text("{}")
     assert build.main([]) == 0
-    assert sorted(path.name for path in tmp_path.iterdir()) == [path.name for path in FILES]
+    assert sorted(path.name for path in tmp_path.iterdir()) == sorted(path.name for path in FOLDER.iterdir())
     assert build.main(["--check"]) == 0
     (tmp_path / "layers.json").write_text("{}")
     (tmp_path / "clients.json").unlink()

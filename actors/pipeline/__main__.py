@@ -1,0 +1,98 @@
+"""Entry point of the pipeline's process: `python -m actors.pipeline`, with the configuration as JSON on stdin.
+
+The process exits at once when stdin closes, because every step survives a kill. Spark's JVM watches its own stdin in
+the same way, and so ends with this process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import threading
+import time
+
+import msgspec
+
+from actors.child_process import exit_if_hung, open_stdin
+from actors.commands.admin_client import open_admin
+from actors.logs import start_logging, write_summaries
+from actors.pipeline.exporter import Exporter
+from actors.pipeline.loader import Loader
+from cluster.config import Config
+from cluster.config.changes import PIPELINE_TABLES, with_changes
+from cluster.errors import KittiwakeError
+
+REPORT_S = 1.0
+HUNG_S = 900.0
+"""If a step takes this long, the process exits, so that it is restarted with a new Spark session."""
+
+log = logging.getLogger("kittiwake")
+
+
+class PipelineProcess:
+    def __init__(self, config: Config) -> None:
+        assert config.pipeline is not None
+        self._config = config
+        self._loader = Loader(config, self._wake_exporters)
+        self._exporters = [Exporter(config, "broker")]
+        self._exporters += [] if config.pipeline.postgres is None else [Exporter(config, "postgres")]
+
+    async def run(self) -> None:
+        """Return when a thread has ended or hangs."""
+        await self._exchange()  # a reload may have changed the tables
+        threads = [threading.Thread(target=one.run, daemon=True) for one in (self._loader, *self._exporters)]
+        for thread in threads:
+            thread.start()
+        while all(thread.is_alive() for thread in threads):
+            await asyncio.sleep(REPORT_S)
+            await self._exchange()
+            if (report := self._loader.report()).quiet_s > HUNG_S:
+                log.warning("no progress for %.0f s; the last step was: %s", report.quiet_s, report.progress)
+                return
+
+    def _wake_exporters(self) -> None:
+        for exporter in self._exporters:
+            exporter.due.set()
+
+    async def _exchange(self) -> None:
+        """Send the report to the coordinator, and take over reloaded tables."""
+        exports = [status for exporter in self._exporters for status in exporter.statuses()]
+        report = msgspec.structs.replace(self._loader.report(), pid=os.getpid(), exports=exports, time_s=time.time())
+        with contextlib.suppress(KittiwakeError):  # the tables need no running cluster
+            admin = await asyncio.to_thread(open_admin, self._config)
+            tables = (await admin._report_pipeline(msgspec.to_builtins(report)))["reloaded_tables"]
+            config = with_changes(self._config, {} if tables is None else {PIPELINE_TABLES: tables})
+            if config != self._config:
+                self._config = self._loader.config = config
+                for exporter in self._exporters:
+                    exporter.config = config
+                self._wake_exporters()
+
+
+async def _serve() -> None:
+    stdin = await open_stdin()
+    if not (line := await stdin.readline()):
+        return
+    config = msgspec.json.decode(line, type=Config)
+    start_logging(config.log, "pipeline")
+    closed = asyncio.create_task(stdin.read())
+    tasks = [closed, asyncio.create_task(PipelineProcess(config).run()), asyncio.create_task(exit_if_hung())]
+    done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for error in filter(None, (task.exception() for task in done)):
+        log.error("the process has failed", exc_info=error)
+    write_summaries()
+    os._exit(0 if closed in done else 1)  # the threads cannot be interrupted
+
+
+def main() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent also gets Ctrl-C, and then closes stdin
+    logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns of each rollback on a lost connection
+    logging.getLogger("py4j").setLevel(logging.CRITICAL)  # it logs a stack trace for each call to a dead JVM
+    asyncio.run(_serve())
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,135 @@
+"""Runs the pipeline's rounds on a Spark session, and records their results for the process's report."""
+
+from __future__ import annotations
+
+import logging
+import random
+import re
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from actors.commands.failures import EXTRA_OF, missing_extra
+from actors.pipeline.places import log_of, settings_of, table_statuses
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.failure_policy import FailurePolicy
+from cluster.pipeline_status import PipelineReport, TableStatus
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+RETRY_S = (0.5, 30.0)
+ERROR_CHARACTERS = 1000
+_TOKEN = re.compile(r"(?<=;token=)[^;\s]+")
+"""The secret in a URL of Spark Connect."""
+
+log = logging.getLogger("kittiwake")
+
+
+def describe(error: Exception) -> str:
+    """Return an error's message for the log and the status, without a stack trace and without secrets."""
+    if isinstance(error, ModuleNotFoundError):
+        module = (error.name or "").partition(".")[0]
+        return missing_extra("the pipeline", EXTRA_OF.get(module, "analytics"), module)
+    text = " ".join(str(error).strip().splitlines()[:2])
+    return _without_token(text if isinstance(error, KittiwakeError) else f"{type(error).__name__}: {text}")
+
+
+def _without_token(text: str) -> str:
+    return _TOKEN.sub("*", text)[:ERROR_CHARACTERS]
+
+
+class Loader:
+    """`run` blocks one thread. Another thread may call `report`, and replace `config` to change the tables.
+
+    Args:
+        changed: Called after each round that may have changed a table.
+    """
+
+    def __init__(self, config: Config, changed: Callable[[], None]) -> None:
+        self.config = config
+        self._changed = changed
+        self._report = PipelineReport(progress="starting Spark")
+        self._active_s = time.monotonic()
+        self._failing_since_s: dict[str, float] = {}
+        self._failures = FailurePolicy(1, RETRY_S, random.random)
+
+    def report(self) -> PipelineReport:
+        report, now_s = self._report, time.monotonic()
+        report.quiet_s = now_s - self._active_s
+        report.failing_s = {name: now_s - since_s for name, since_s in self._failing_since_s.items()}
+        return report
+
+    def run(self) -> None:
+        """Run rounds, and return only if the Spark session is lost, which takes a new process to replace."""
+        spark = None
+        while True:
+            try:
+                self._report.tables = table_statuses(self.config)  # the lag is known even if Spark does not start
+                spark = spark or self._start_spark()
+                self._run_rounds(spark)
+            except Exception as error:  # Spark, Py4J, deltalake and pyarrow have no common base class
+                if (text := describe(error)) != self._report.error:
+                    log.warning("cannot run: %s", text)
+                self._report.state, self._report.error = "failed", text
+                self._step("")
+                if spark is not None and not _is_working(spark):
+                    return
+                self._pause_after_failure()
+
+    def _start_spark(self) -> SparkSession:
+        from cluster.spark.session import session
+
+        return session(f"kittiwake-{self.config.name}", master=settings_of(self.config).spark)
+
+    def _run_rounds(self, spark: SparkSession) -> None:
+        """Run rounds until the configuration is replaced."""
+        from cluster.spark.pipeline.rounds import Pipeline
+
+        config, settings = self.config, settings_of(self.config)
+        pipeline = Pipeline(spark, log_of(config), settings, self._step, retention_age_s=config.output.retention_age_s)
+        self._report.state, self._report.error = "running", ""
+        while config is self.config:
+            begun_s = time.monotonic()
+            statuses = pipeline.run_round()
+            self._record(statuses, begun_s)
+            failed = [one for one in statuses if one.error]
+            if failed and not _is_working(spark):
+                raise KittiwakeError(f"the Spark session is lost: {failed[0].error}")
+            if len(failed) == len(statuses):
+                self._pause_after_failure()
+                continue
+            self._failures.accepted(1)
+            if not any(one.lag_rows or one.aggregates_lag_s for one in statuses if not one.error):
+                pause_s = max(begun_s + settings.interval_s - time.monotonic(), 0)
+                self._active_s += pause_s  # waiting for the next round is no hang
+                time.sleep(pause_s)
+
+    def _record(self, statuses: list[TableStatus], begun_s: float) -> None:
+        errors = {one.name: one.error for one in self._report.tables}
+        for one in statuses:
+            one.error = _without_token(one.error)
+            if one.error and (one.error != errors.get(one.name) or one.name not in self._failing_since_s):
+                log.warning("table %s: %s", one.name, one.error)
+        self._failing_since_s = {
+            one.name: self._failing_since_s.get(one.name, begun_s) for one in statuses if one.error
+        }
+        has_worked = bool(self._report.progress) or statuses != self._report.tables
+        self._report.tables = statuses
+        self._step("")
+        if has_worked:
+            self._changed()
+
+    def _step(self, progress: str) -> None:
+        self._report.progress, self._active_s = progress, time.monotonic()
+
+    def _pause_after_failure(self) -> None:
+        time.sleep(self._failures.failed("outage", 0, time.monotonic()).delay_s)
+
+
+def _is_working(spark: SparkSession) -> bool:
+    try:
+        return spark.range(1).count() == 1
+    except Exception:
+        return False

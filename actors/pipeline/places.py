@@ -1,0 +1,43 @@
+"""Finds the log and the tables of a cluster's pipeline, and reads the tables' status."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from cluster.config import Config
+from cluster.config.pipeline import PipelineSettings
+from cluster.errors import ConfigError
+from cluster.pipeline_status import TableStatus
+
+if TYPE_CHECKING:
+    from cluster.output.reader import Log
+
+
+def settings_of(config: Config) -> PipelineSettings:
+    """Return the pipeline's settings, with those of S3 as parameters of `to`. Raises ConfigError if there are none."""
+    from cluster.output.s3 import with_parameters
+
+    if (pipeline := config.pipeline) is None:
+        raise ConfigError("the configuration has no pipeline; add `pipeline: {to: lake}`, or choose one with --config")
+    if not pipeline.to.startswith("s3://"):
+        return pipeline
+    s3 = {"endpoint_override": pipeline.endpoint, "region": pipeline.region}
+    return replace(pipeline, to=with_parameters(pipeline.to, s3 | {"credentials_file": pipeline.credentials_file}))
+
+
+def log_of(config: Config) -> Log:
+    """Open the matched output. Raises OutputError or OSError."""
+    from actors.storage.output_storage import output_location
+    from cluster.output.reader import open_log
+
+    return open_log(output_location(config))
+
+
+def table_statuses(config: Config) -> list[TableStatus]:
+    """Read the status of each table from the storage. Needs no Java, and no running cluster."""
+    from cluster.spark.pipeline.status import read_status
+
+    settings = settings_of(config)
+    return read_status(log_of(config), settings, config.output.retention_age_s)

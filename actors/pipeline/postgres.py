@@ -1,0 +1,98 @@
+"""Keeps the table `kittiwake_aggregates` in PostgreSQL equal to the pipeline's aggregates.
+
+One transaction locks a source's position, upserts the rows that changed after it, and stores the new position. A kill,
+a lost reply, a second process and a restored database therefore all lead to the same rows.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import psycopg
+import pyarrow as pa
+
+from actors.pipeline.places import settings_of
+from actors.sinks.files import url_of
+from actors.sinks.postgres import TRANSACTION_SETTINGS, connection_parameters, describe_error
+from actors.storage.postgres_connection import PrimaryConnection
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+from cluster.spark.pipeline.changes import Position, read_changes
+
+_EXISTS = "SELECT to_regclass('kittiwake_aggregates') IS NOT NULL, to_regclass('kittiwake_positions') IS NOT NULL"
+_CREATE = """
+CREATE TABLE IF NOT EXISTS kittiwake_positions (
+    source text PRIMARY KEY, location text NOT NULL, generation text NOT NULL DEFAULT '',
+    version bigint NOT NULL DEFAULT -1
+);
+CREATE TABLE IF NOT EXISTS kittiwake_aggregates (
+    source text, key text NOT NULL, quantity text NOT NULL, start timestamptz, readings bigint NOT NULL,
+    mean float8, min float8, max float8, sum float8, series bytea, PRIMARY KEY (source, start, series)
+);
+UPDATE kittiwake_positions SET generation = ''"""
+"""`series` is a hash of the key and the quantity, which may be too long for an index or contain null characters."""
+_LOCK = """
+INSERT INTO kittiwake_positions AS stored (source, location) VALUES (%s, %s)
+ON CONFLICT (source) DO UPDATE SET version = stored.version RETURNING location, generation, version"""
+_UPSERT = """
+INSERT INTO kittiwake_aggregates (source, key, quantity, start, readings, mean, min, max, sum, series)
+SELECT %s, key, quantity, to_timestamp(start_s), readings, mean, min, max, sum, series FROM unnest(
+    %b::text[], %b::text[], %b::bigint[], %b::bigint[], %b::float8[], %b::float8[], %b::float8[], %b::float8[],
+    %b::bytea[]
+) AS changed (key, quantity, start_s, readings, mean, min, max, sum, series)
+ON CONFLICT (source, start, series) DO UPDATE SET
+    readings = excluded.readings, mean = excluded.mean, min = excluded.min, max = excluded.max, sum = excluded.sum"""
+_STORE = "UPDATE kittiwake_positions SET generation = %s, version = %s WHERE source = %s"
+
+
+class PostgresCopy:
+    def __init__(self, config: Config) -> None:
+        self._settings = settings_of(config)
+        self._connection: PrimaryConnection | None = None
+
+    def send(self, name: str) -> None:
+        """Bring the rows of the aggregates `name` up to date. Raises KittiwakeError, or an error of the storage."""
+        assert self._settings.postgres is not None
+        try:
+            if self._connection is None:
+                parameters = connection_parameters(url_of(self._settings.postgres), "kittiwake-pipeline")
+                self._connection = PrimaryConnection.open(parameters | {"prepare_threshold": None})
+            with self._connection.transaction():
+                self._copy(self._connection, name)
+        except psycopg.Error as error:
+            connection, self._connection = self._connection, None
+            if connection is not None:
+                connection.close()
+            raise KittiwakeError(describe_error(error)) from None
+
+    def _copy(self, connection: PrimaryConnection, name: str) -> None:
+        connection.execute(TRANSACTION_SETTINGS)
+        if connection.execute(_EXISTS).fetchone() != (True, True):  # a user who may not create tables can still write
+            connection.execute(_CREATE)
+        location = self._settings.to.partition("?")[0]
+        ((owner, generation, version),) = connection.execute(_LOCK, (name, location)).fetchall()
+        if owner != location:  # such as a cluster restored from a backup, whose shorter history would replace this one
+            raise KittiwakeError(
+                f"the database has {name} from the tables in {owner}; use another database, or to replace those rows, "
+                f"run DELETE FROM kittiwake_positions WHERE source = '{name}'"
+            )
+        since = Position(generation, version)
+        changes = read_changes(self._settings.to, name, since)
+        if changes is None or changes.position == since:
+            return
+        if changes.is_whole:
+            connection.execute("DELETE FROM kittiwake_aggregates WHERE source = %s", (name,))
+        for batch in changes.batches():
+            connection.execute(_UPSERT, (name, *_arrays(batch)))
+        connection.execute(_STORE, (changes.position.generation, changes.position.version, name))
+
+
+def _arrays(batch: pa.RecordBatch) -> list[list[object]]:
+    keys, quantities = batch["key"].to_pylist(), batch["quantity"].to_pylist()
+    pairs = zip(keys, quantities, strict=True)
+    return [
+        *([text.replace("\0", "\ufffd") for text in texts] for texts in (keys, quantities)),
+        batch["start"].cast(pa.timestamp("s", "UTC")).cast(pa.int64()).to_pylist(),
+        *(batch[name].to_pylist() for name in ("readings", "mean", "min", "max", "sum")),
+        [hashlib.sha256(f"{len(key)} {key}{quantity}".encode()).digest()[:16] for key, quantity in pairs],
+    ]

@@ -1,0 +1,64 @@
+"""Publishes each new or corrected aggregate to the broker once.
+
+The range of versions is saved beside the tables before its rows are published. After a kill, the same range gives the
+same rows with the same instance and sequence numbers, and the broker discards those that it already has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import msgspec
+import pyarrow as pa
+
+from actors.connecting import internal_client
+from actors.pipeline.places import settings_of
+from cluster.config import Config
+from cluster.output.disk import open_disk, write_whole
+from cluster.spark.pipeline.changes import Changes, Position, read_changes
+from cluster.spark.publishing import instance_of, publications
+
+FOLDER = "_published"
+
+
+class Published(msgspec.Struct):
+    done: Position | None = None
+    pending: Position | None = None
+    """The end of the range that may have been published in part."""
+
+
+class AggregatePublisher:
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._to = settings_of(config).to
+        self._lake = open_disk(self._to)
+
+    def send(self, name: str) -> None:
+        """Publish the changes of the aggregates `name`. Raises KittiwakeError, or an error of the storage."""
+        try:
+            saved = msgspec.json.decode(self._lake.read(f"{FOLDER}/{name}.json"), type=Published)
+        except FileNotFoundError:
+            saved = Published()
+        while (changes := read_changes(self._to, name, saved.done, saved.pending)) and changes.position != saved.done:
+            self._save(name, Published(saved.done, changes.position))
+            asyncio.run(self._publish(name, changes))
+            self._save(name, Published(changes.position))
+            if saved.pending is None:
+                return
+            saved = Published(changes.position)  # the repeated range may not reach the present
+
+    def _save(self, name: str, published: Published) -> None:
+        write_whole(self._lake, FOLDER, f"{name}.json", msgspec.json.encode(published))
+
+    async def _publish(self, name: str, changes: Changes) -> None:
+        instance = instance_of(name, f"{changes.position.generation}/{changes.after}-{changes.position.version}")
+        async with internal_client(self._config, f"pipeline/{name}", instance=instance) as client:
+            await client.publish_many(publications(_with_unix_times(changes), name), ack="stored")
+
+
+def _with_unix_times(changes: Changes) -> Iterator[pa.RecordBatch]:
+    """Yield the rows with `start` in seconds, because a wrong clock's day can be outside the range of `datetime`."""
+    for batch in changes.batches():
+        seconds = batch["start"].cast(pa.timestamp("s", "UTC")).cast(pa.int64())
+        yield batch.set_column(batch.schema.get_field_index("start"), "start", seconds)

@@ -1,0 +1,63 @@
+"""The dashboard of readings, which charts the aggregates that the pipeline copies to PostgreSQL.
+
+Keys and quantities are text from devices, so the queries take every variable in the format `sqlstring`.
+"""
+
+from __future__ import annotations
+
+from configs.grafana.boards import Board, Panel, Query, Row
+
+SOURCE = "source = ${table:sqlstring}"
+QUANTITY = f"{SOURCE} AND $__timeFilter(start) AND quantity = ${{quantity:sqlstring}}"
+# An array, unlike a list after IN, may be empty.
+SELECTED = f"FROM kittiwake_aggregates WHERE {QUANTITY} AND key = ANY(ARRAY[${{key:sqlstring}}]::text[])"
+
+VARIABLES = (
+    ("table", "SELECT source FROM kittiwake_positions"),
+    ("quantity", f"SELECT DISTINCT quantity FROM kittiwake_aggregates WHERE {SOURCE} AND $__timeFilter(start)"),
+    ("key", f"SELECT DISTINCT key FROM kittiwake_aggregates WHERE {QUANTITY}"),
+)
+
+
+def _by_key(title: str, description: str, column: str, width: int = 12) -> Panel:
+    query = Query(f"SELECT start AS time, key AS metric, {column} {SELECTED} ORDER BY 1")
+    return Panel(title, description, (query,), width=width, minimum=None)
+
+
+def _overall(title: str, description: str, columns: str) -> Panel:
+    query = Query(f"SELECT start AS time, {columns} {SELECTED} GROUP BY 1 ORDER BY 1")
+    return Panel(title, description, (query,), minimum=None)
+
+
+BY_KEY = Row(
+    "Each station or device",
+    (
+        _by_key("Mean", "The mean of each hour or day. Late readings correct it.", "mean", 24),
+        _by_key("Maximum", "The highest reading of each hour or day.", "max"),
+        _by_key("Minimum", "The lowest reading of each hour or day.", "min"),
+    ),
+)
+
+OVERALL = Row(
+    "All selected stations or devices",
+    (
+        _overall(
+            "Range",
+            "The lowest reading, the mean of all readings, and the highest reading.",
+            "min(min) AS lowest, sum(sum) / sum(readings) AS mean, max(max) AS highest",
+        ),
+        _overall(
+            "Coverage",
+            "The number of readings, and of the stations or devices that have sent any.",
+            "sum(readings) AS readings, count(*) AS senders",
+        ),
+    ),
+)
+
+BOARD = Board(
+    "kittiwake-readings",
+    "Kittiwake / Readings",
+    "Hourly and daily aggregates from the pipeline.",
+    (BY_KEY, OVERALL),
+    sql_variables=VARIABLES,
+)

@@ -1,0 +1,224 @@
+"""The broker runs the pipeline: the guide's steps, the dashboard, rebuilds, and kills of every part."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+
+import psycopg
+import pytest
+import yaml
+
+from actors.commands.admin_client import open_admin, read_status
+from actors.pipeline.places import settings_of, table_statuses
+from bench.common.brokers import command_process
+from bench.common.servers import PostgresServer, unused_port
+from cluster.client import connect
+from cluster.config import load_config
+from cluster.errors import KittiwakeError
+from cluster.output.reader import open_log
+from cluster.output.rows import attributes_of
+from cluster.wire.results import DERIVED_ATTRIBUTE
+from tests import manual
+from tests.outside import needs_programs
+from tests.spark.clusters import Installation
+from tests.spark.pipeline_oracle import assert_equals_batch_run, rows_of
+from tests.unit.actors.test_pipeline import dashboard_rows
+
+pytestmark = pytest.mark.slow
+
+PATIENCE_S = 120
+WEEK_S = 7 * 86_400
+MEASURES = ("readings", "mean", "min", "max", "sum")
+
+
+async def eventually(read):
+    """Return the first true result of a blocking function or a coroutine function."""
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            with contextlib.suppress(KittiwakeError, psycopg.OperationalError, psycopg.errors.UndefinedTable):
+                if found := await (read() if asyncio.iscoroutinefunction(read) else asyncio.to_thread(read)):
+                    return found
+            await asyncio.sleep(0.1)
+
+
+def query(url, statement):
+    with psycopg.connect(url) as connection:
+        return connection.execute(statement).fetchall()
+
+
+def shell(folder, script, **variables):
+    command = f'set -e\nkittiwake() {{ "{sys.executable}" -m actors.cli "$@"; }}\n{script}'
+    environment = os.environ | {"PYTHONPATH": str(manual.ROOT), "KITTIWAKE_CONFIG": "config.yaml", **variables}
+    done = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def children(pid):
+    return subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True).stdout.split()
+
+
+def is_gone(pid):
+    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout
+    return not state.strip() or state.startswith("Z")
+
+
+def test_the_guide_stores_and_charts_readings_and_the_jvm_ends_with_the_broker(tmp_path, store_url, monkeypatch):
+    steps = manual.marked("how-to/store-and-chart.md", "steps")
+    (settings,), (script,), (code,), (sql,) = (manual.blocks(steps, one) for one in ("yaml", "sh", "python", "sql"))
+    (tmp_path / "db.url").write_text(store_url)
+    monkeypatch.chdir(tmp_path)
+
+    async def story():
+        sections = yaml.safe_load(settings) | {"output": {"segment_age_s": 0.5}}
+        async with command_process("edge", str(tmp_path), **sections) as (broker, url):
+            await asyncio.to_thread(shell, tmp_path, script, KITTIWAKE_URL=url)
+            await eventually(lambda: query(store_url, sql) == [("Retiro", 2, 50, 60)])
+            exec(code, names := {})
+            assert sorted(names["readings"]["no2"]) == [40, 60]
+            assert all(dashboard_rows(store_url, "air_1h", "no2", ["Retiro"]))
+
+            path = tmp_path / "config.yaml"
+            path.write_text(path.read_text().replace("no2 >= 0", "no2 >= -1"))
+            rebuilt = await asyncio.to_thread(shell, tmp_path, "kittiwake reload; kittiwake pipeline rebuild air")
+            assert "applied pipeline.tables" in rebuilt
+            assert "table air has 3 rows" in rebuilt
+            await eventually(lambda: query(store_url, sql) == [("Retiro", 3, 33, 60)])
+
+            report = json.loads(await asyncio.to_thread(shell, tmp_path, "kittiwake pipeline status --json"))
+            processes = [report["pid"], *children(report["pid"])]
+            assert len(processes) == 2
+            broker.kill()
+            await eventually(lambda: all(map(is_gone, processes)))
+
+    asyncio.run(story())
+
+
+def reading(number, rng, now_s):
+    """Return a reading. Some are a week late, implausible, of another type, or bring a new attribute."""
+    late_s = WEEK_S + rng.uniform(0, 7200) if rng.random() < 0.1 else 0
+    no2 = rng.choices([rng.randrange(200), -5, "broken"], [50, 1, 1])[0]
+    return {"n": number, "station": f"s'{number % 5}", "no2": no2, "time": now_s - late_s, f"x{number // 9000}": 1.5}
+
+
+def copied(url, name):
+    columns = f"key, quantity, extract(epoch FROM start)::float8, {', '.join(MEASURES)}"
+    return sorted(query(url, f"SELECT {columns} FROM kittiwake_aggregates WHERE source = '{name}'"))
+
+
+def aggregates(to, name):
+    rows = rows_of(to, name)
+    return sorted((one["key"], one["quantity"], one["start"].timestamp(), *map(one.get, MEASURES)) for one in rows)
+
+
+def logged(config):
+    log = open_log(config.output_folder)
+    batches = (batch for slot, there in log.slots().items() for batch in log.rows(slot, *there))
+    return [attributes_of(row) for batch in batches for row in batch.to_pylist()]
+
+
+def latest_results(config):
+    results = sorted((one for one in logged(config) if DERIVED_ATTRIBUTE in one), key=lambda one: one["version"])
+    latest = {(one["key"], one["quantity"], one["start"]): one for one in results}
+    return sorted((*window, *map(one.get, MEASURES)) for window, one in latest.items())
+
+
+async def kill_everything(folder, server, spark_url, kills):
+    url, rng = server.new_database(), random.Random(1)
+    air = {"filter": "exists no2", "columns": {"no2": "double"}, "expect": {"plausible": "no2 >= 0"}}
+    pipeline = {"to": "lake", "spark": spark_url, "interval_s": 0.2, "postgres": {"url": url}}
+    pipeline["tables"] = {"air": air | {"every": ["1h", "1d"]}}
+    pipeline["tables"]["hours"] = {"filter": "no2 > 100", "every": ["1h"], "publish": True}
+    output = {"segment_age_s": 0.1, "grace_s": 0.5}
+    sections = {"client_port": {"port": unused_port()}, "output": output, "pipeline": pipeline}
+    published, is_over, killed, loaded = 0, False, None, set()
+
+    async def publish(client):
+        nonlocal published
+        values = random.Random(2)
+        while not is_over:
+            batch = [reading(published + place, values, time.time()) for place in range(20)]
+            await client.publish_many(batch, ack="stored")
+            published += len(batch)
+            await asyncio.sleep(0.1)
+
+    async def working_pid():
+        report = (await read_status(config))["pipeline"]
+        return report["state"] == "running" and report["pid"] != killed and report["pid"]
+
+    def rows():
+        return sum(one.rows for one in table_statuses(config))
+
+    async with contextlib.AsyncExitStack() as stack:
+        broker, address = await stack.enter_async_context(command_process("edge", str(folder), **sections))
+        config = load_config(folder / "config.yaml")
+        to = settings_of(config).to
+        async with connect(address) as client:
+            publishing = asyncio.create_task(publish(client))
+            await eventually(lambda: copied(url, "hours_1h"))
+            victims = [one for _ in range(kills // 4 + 1) for one in rng.sample(["pipeline", "broker", *["db"] * 2], 4)]
+            for number, victim in enumerate(victims[:kills]):
+                if number % 5 == 0:
+                    with contextlib.suppress(KittiwakeError):  # the last change may still be running
+                        await open_admin(config).scale(exit_points=1 + (number // 5 + 1) % 3, wait=False)
+                if victim != "db":
+                    pid = await eventually(working_pid)
+                await asyncio.sleep(rng.uniform(0, 0.3 if victim == "db" else 2))
+                if victim == "pipeline":
+                    os.kill(killed := pid, signal.SIGKILL)
+                elif victim == "broker":
+                    broker.kill()
+                    await stack.aclose()
+                    broker, _ = await stack.enter_async_context(command_process("edge", str(folder), **sections))
+                else:
+                    await asyncio.to_thread(server.crash)
+                    if not loaded:  # the first outage lasts until the Delta tables have grown
+                        before = rows()
+                        await eventually(lambda before=before: rows() > before)
+                    await asyncio.to_thread(server.start)
+                    loaded.add(await asyncio.to_thread(rows))
+            is_over = True
+            await publishing
+
+        def is_complete():
+            has_all = sum("n" in one for one in logged(config)) >= published
+            return has_all and not any(one.lag_rows or one.aggregates_lag_s for one in table_statuses(config))
+
+        await eventually(is_complete)
+        for name in ("air_1h", "air_1d", "hours_1h"):
+            await eventually(lambda name=name: copied(url, name) == aggregates(to, name))
+        await eventually(lambda: latest_results(config) == aggregates(to, "hours_1h"))
+        await eventually(is_complete)
+    assert_equals_batch_run(config.output_folder, settings_of(config))
+    everything, log = logged(config), open_log(config.output_folder)
+    assert sorted(one["n"] for one in everything if "n" in one) == list(range(published))
+    results = Counter(
+        (one["key"], one["quantity"], one["start"], one["version"]) for one in everything if "n" not in one
+    )
+    assert set(results.values()) == {1}
+    assert len(log.slots()) > 1
+    print(
+        f"{kills} kills, {published:,} readings, {len(results):,} results, {len(log.segments())} segments in "
+        f"{len(log.slots())} slots; the tables had {len(loaded)} different sizes during the kills"
+    )
+
+
+def test_every_table_equals_a_batch_run_after_kills(tmp_path):
+    """KITTIWAKE_PIPELINE_KILLS sets the number of kills, and KITTIWAKE_PIPELINE_SPARK a running Connect server."""
+    needs_programs("initdb")
+    kills = int(os.environ.get("KITTIWAKE_PIPELINE_KILLS", "100"))
+    with contextlib.ExitStack() as stack:
+        server = stack.enter_context(PostgresServer())
+        spark_url = os.environ.get("KITTIWAKE_PIPELINE_SPARK") or stack.enter_context(
+            Installation(sys.executable, tmp_path).connect_server("local[2]")
+        )
+        asyncio.run(kill_everything(tmp_path, server, spark_url, kills))
