@@ -1,0 +1,115 @@
+"""Real Spark clusters on loopback, whose executors can run no Python, and an environment with Spark 3.5."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from tests.outside import find_program
+from tests.spark.query import QUICK
+from tests.unit.actors.listener.test_mqtt_listeners import free_ports
+
+ROOT = Path(__file__).parents[2]
+LOOPBACK = "127.0.0.1"
+PATIENCE_S = 120
+JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+SETTINGS = {name: value for name, value in QUICK.items() if name.startswith("spark.sql")} | {
+    "spark.driver.extraJavaOptions": JVM,
+    "spark.executor.extraJavaOptions": JVM,
+    "spark.executor.memory": "600m",
+    "spark.scheduler.minRegisteredResourcesRatio": "1",
+    "spark.cores.max": "2",
+    "spark.driver.host": LOOPBACK,
+    "spark.ui.enabled": "false",
+    "spark.sql.shuffle.partitions": "2",
+    "spark.pyspark.python": "/bin/false",
+}
+
+
+def python_with_spark_3_5() -> Path:
+    """Return the interpreter of an environment with the `analytics` extra and Spark 3.5, which is cached."""
+    folder, uv = Path("~/.cache/kittiwake/spark-3.5").expanduser(), find_program("uv")
+    python = folder / "bin" / "python"
+    if not python.exists():
+        subprocess.run([uv, "venv", "--quiet", "--clear", "--python", "3.11", folder], check=True)
+    wanted = ["pyspark==3.5.*", "--requirements", "pyproject.toml", "--extra", "analytics"]
+    subprocess.run([uv, "pip", "install", "--quiet", "--no-config", "--python", python, *wanted], cwd=ROOT, check=True)
+    return python
+
+
+class Installation:
+    """The Spark of one Python environment."""
+
+    def __init__(self, python: str | Path, folder: Path) -> None:
+        self.python, self.folder = python, folder
+        asked = "import pyspark, cluster.spark as s; print(pyspark.__path__[0], s.find_java().home, sep='\\n')"
+        home, java = subprocess.check_output([python, "-c", asked], cwd=ROOT, text=True).splitlines()
+        self.home = Path(home)
+        self.environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"} | {
+            "SPARK_HOME": home,
+            "JAVA_HOME": java,
+            "SPARK_LOCAL_IP": LOOPBACK,
+            "SPARK_LOCAL_DIRS": str(folder),
+            "SPARK_DAEMON_JAVA_OPTS": f"{JVM} -Dspark.master.rest.enabled=false",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
+
+    def submit(self, master: str, *arguments: object) -> list[str]:
+        settings = [f"--conf={name}={value}" for name, value in SETTINGS.items()]
+        return [str(self.home / "bin" / "spark-submit"), "--master", master, *settings, *map(str, arguments)]
+
+    @contextmanager
+    def standalone(self) -> Iterator[str]:
+        """Run a master and two workers, and yield the master's URL."""
+        port, *others = free_ports(6)
+        url = f"spark://{LOOPBACK}:{port}"
+
+        def daemon(name: str, port: int, *arguments: str) -> list[str]:
+            ports = ["--host", LOOPBACK, "--port", str(port), "--webui-port", str(others.pop())]
+            return [str(self.home / "bin" / "spark-class"), f"org.apache.spark.deploy.{name}", *ports, *arguments]
+
+        with ExitStack() as servers:
+            servers.enter_context(self._server(daemon("master.Master", port), port))
+            for own in (others.pop(), others.pop()):
+                sizes = ["--cores", "1", "--memory", "1g", "--work-dir", str(self.folder / f"worker-{own}")]
+                servers.enter_context(self._server(daemon("worker.Worker", own, *sizes, url), own))
+            yield url
+
+    @contextmanager
+    def connect_server(self, master: str) -> Iterator[str]:
+        """Run a Spark Connect server on a cluster, and yield its URL."""
+        (port,) = free_ports(1)
+        binding = [f"--conf=spark.connect.grpc.binding.{one}" for one in (f"address={LOOPBACK}", f"port={port}")]
+        main = ["--class", "org.apache.spark.sql.connect.service.SparkConnectServer", "spark-internal"]
+        with self._server(self.submit(master, *binding, *main), port):
+            yield f"sc://{LOOPBACK}:{port}"
+
+    @contextmanager
+    def _server(self, command: list[str], port: int) -> Iterator[None]:
+        log = self.folder / f"{port}.log"
+        with open(log, "wb") as file:
+            server = subprocess.Popen(
+                command, env=self.environment, cwd=self.folder, stdout=file, stderr=file, start_new_session=True
+            )
+        try:
+            deadline = time.monotonic() + PATIENCE_S
+            while not _is_listening(port):
+                assert server.poll() is None, log.read_text()
+                assert time.monotonic() < deadline, log.read_text()
+                time.sleep(0.2)
+            yield
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGKILL)  # with a worker's executors
+            server.wait()
+
+
+def _is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((LOOPBACK, port)) == 0
