@@ -37,6 +37,8 @@ pytestmark = pytest.mark.slow
 
 PATIENCE_S = 120
 WEEK_S = 7 * 86_400
+VICTIMS = ("pipeline", "broker", "db", "db", "db")
+"""The database restarts fastest. A killed broker takes the pipeline with it."""
 MEASURES = ("readings", "mean", "min", "max", "sum")
 
 
@@ -126,21 +128,32 @@ def logged(config):
     return [attributes_of(row) for batch in batches for row in batch.to_pylist()]
 
 
-def latest_results(config):
-    results = sorted((one for one in logged(config) if DERIVED_ATTRIBUTE in one), key=lambda one: one["version"])
+def latest_results(config, name):
+    results = sorted(
+        (one for one in logged(config) if one.get(DERIVED_ATTRIBUTE) == name), key=lambda one: one["version"]
+    )
     latest = {(one["key"], one["quantity"], one["start"]): one for one in results}
     return sorted((*window, *map(one.get, MEASURES)) for window, one in latest.items())
+
+
+async def _publishing(folder):
+    """Wait briefly until a batch of results is being published, and return whether it is."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(5):
+            while not any(json.loads(one.read_text())["pending"] for one in folder.glob("lake/_published/air*")):
+                await asyncio.sleep(0.003)
+            return True
+    return False
 
 
 async def kill_everything(folder, server, spark_url, kills):
     url, rng = server.new_database(), random.Random(1)
     air = {"filter": "exists no2", "columns": {"no2": "double"}, "expect": {"plausible": "no2 >= 0"}}
     pipeline = {"to": "lake", "spark": spark_url, "interval_s": 0.2, "postgres": {"url": url}}
-    pipeline["tables"] = {"air": air | {"every": ["1h", "1d"]}}
-    pipeline["tables"]["hours"] = {"filter": "no2 > 100", "every": ["1h"], "publish": True}
-    output = {"segment_age_s": 0.1, "grace_s": 0.5}
+    pipeline["tables"] = {"air": air | {"every": ["1h", "1d"], "publish": True}}
+    output = {"segment_age_s": 0.3, "grace_s": 8}
     sections = {"client_port": {"port": unused_port()}, "output": output, "pipeline": pipeline}
-    published, is_over, killed, loaded = 0, False, None, set()
+    published, is_over, killed, loaded, interrupted = 0, False, None, set(), 0
 
     async def publish(client):
         nonlocal published
@@ -164,15 +177,19 @@ async def kill_everything(folder, server, spark_url, kills):
         to = settings_of(config).to
         async with connect(address) as client:
             publishing = asyncio.create_task(publish(client))
-            await eventually(lambda: copied(url, "hours_1h"))
-            victims = [one for _ in range(kills // 4 + 1) for one in rng.sample(["pipeline", "broker", *["db"] * 2], 4)]
+            await eventually(lambda: copied(url, "air_1d"))
+            victims = [one for _ in range(kills // len(VICTIMS) + 1) for one in rng.sample(VICTIMS, len(VICTIMS))]
             for number, victim in enumerate(victims[:kills]):
                 if number % 5 == 0:
                     with contextlib.suppress(KittiwakeError):  # the last change may still be running
                         await open_admin(config).scale(exit_points=1 + (number // 5 + 1) % 3, wait=False)
                 if victim != "db":
                     pid = await eventually(working_pid)
-                await asyncio.sleep(rng.uniform(0, 0.3 if victim == "db" else 2))
+                if victim != "db" and rng.random() < 0.5:
+                    interrupted += await _publishing(folder)
+                    await asyncio.sleep(rng.uniform(0, 0.03))
+                else:
+                    await asyncio.sleep(rng.uniform(0, 0.3 if victim == "db" else 2))
                 if victim == "pipeline":
                     os.kill(killed := pid, signal.SIGKILL)
                 elif victim == "broker":
@@ -194,21 +211,21 @@ async def kill_everything(folder, server, spark_url, kills):
             return has_all and not any(one.lag_rows or one.aggregates_lag_s for one in table_statuses(config))
 
         await eventually(is_complete)
-        for name in ("air_1h", "air_1d", "hours_1h"):
+        for name in ("air_1h", "air_1d"):
             await eventually(lambda name=name: copied(url, name) == aggregates(to, name))
-        await eventually(lambda: latest_results(config) == aggregates(to, "hours_1h"))
+            await eventually(lambda name=name: latest_results(config, name) == aggregates(to, name))
         await eventually(is_complete)
     assert_equals_batch_run(config.output_folder, settings_of(config))
     everything, log = logged(config), open_log(config.output_folder)
     assert sorted(one["n"] for one in everything if "n" in one) == list(range(published))
-    results = Counter(
-        (one["key"], one["quantity"], one["start"], one["version"]) for one in everything if "n" not in one
-    )
+    identity = DERIVED_ATTRIBUTE, "key", "quantity", "start", "version"
+    results = Counter(tuple(map(one.get, identity)) for one in everything if "n" not in one)
     assert set(results.values()) == {1}
     assert len(log.slots()) > 1
     print(
         f"{kills} kills, {published:,} readings, {len(results):,} results, {len(log.segments())} segments in "
-        f"{len(log.slots())} slots; the tables had {len(loaded)} different sizes during the kills"
+        f"{len(log.slots())} slots; the table had {len(loaded)} different sizes, "
+        f"and {interrupted} kills were aimed at a batch of results"
     )
 
 
