@@ -11,6 +11,13 @@
     streaming  Follows a live writer (bench.spark.load) with each --trigger-s. Latency runs from a row's
                time_released to the sink's commit, and excludes the first --warm-up-s.
     writing    Measures an exit point with and without output (bench.spark.exit_point).
+    tables     Measures the pipeline with 1,000 stations (bench.spark.tables); --only-tables skips the other parts:
+                   loading          --table-rows rows into a Delta table, against copying typed Parquet
+                   growth           the time and the driver's memory for ten times as many rows
+                   mean_by_station, station_hour
+                                    queries of the larger table in Spark, DuckDB and Polars, against typed Parquet
+                   round_s, files_per_day
+                                    a day in --table-rounds rounds of 25,000 rows, with hourly and daily aggregates
 
 `read_ratio` is Kittiwake's time divided by the Parquet reader's for `all`; `named_read_ratio` is the worse of `named`
 and `sums`. The exit status is 1 if a row was lost or duplicated or, with --bars, if a performance target was missed.
@@ -42,6 +49,7 @@ from pyspark.sql.streaming.query import StreamingQuery
 
 from bench.common.environment import environment
 from bench.common.printing import show
+from bench.spark.tables import measure_tables
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim
 from cluster.output.reader import open_log
@@ -61,6 +69,10 @@ BARS = {
     "streaming_delay_p95_s": 5.0,
     "writer_cpu_share": 0.3,
     "stored_ack_p99_ms": 50.0,
+    "table_loading_ratio": 2.0,
+    "table_mean_by_station_ratio": 1.5,
+    "table_station_hour_ratio": 5.0,
+    "table_files_per_day": 50,
 }
 NAMED = ("slot", "time_released", "numbers")
 
@@ -72,6 +84,12 @@ class Count:
     rows: int = 0
     lost: int = 0
     doubled: int = 0
+
+    def add(self, found: dict[str, Any]) -> None:
+        """Move the counts from the results of another part into the totals."""
+        self.rows += found.pop("rows")
+        self.lost += found.pop("lost")
+        self.doubled += found.pop("doubled")
 
     def compare(self, written: dict[int, int], found: pa.Table | dict[int, tuple[int, int]]) -> None:
         """Count lost and duplicated rows by comparing the rows `found` with the number `written` by each exit point."""
@@ -307,10 +325,7 @@ def writing(options: argparse.Namespace, results: SparkResults) -> None:
     if not done.stdout:
         raise RuntimeError(f"bench.spark.exit_point ended with status {done.returncode}")
     found = json.loads(done.stdout.splitlines()[-1])
-    count = Count(found.pop("rows"), found.pop("lost"), found.pop("doubled"))
-    results.count.rows += count.rows
-    results.count.lost += count.lost
-    results.count.doubled += count.doubled
+    results.count.add(found)
     results.values.update(found)
 
 
@@ -318,15 +333,19 @@ def measure(spark: SparkSession, options: argparse.Namespace) -> dict[str, Any]:
     results = SparkResults()
     with tempfile.TemporaryDirectory(dir=options.folder, prefix="kittiwake-bench-") as folder:
         work = Path(folder)
-        if options.rows:
+        if options.rows and not options.only_tables:
             results.values["bytes_per_row"] = round(fill(work / "log", options.rows, options.slots), 1)
             batch(spark, work / "log", options.rows, options.repeats, results)
             through(spark, work / "log", work, options.rows, results)
-        if options.stream_s:
+        if options.stream_s and not options.only_tables:
             for trigger_s in options.trigger_s:
                 live(spark, work, trigger_s, options, results)
-        if options.write_s:
+        if options.write_s and not options.only_tables:
             writing(options, results)
+        if options.table_rows:
+            tables = measure_tables(spark, work, options.table_rows, options.table_rounds, options.repeats)
+            results.count.add(tables)
+            results.values["tables"] = tables
     values: dict[str, Any] = dict(results.values)
     count = results.count
     values |= {"rows": count.rows, "lost": count.lost, "doubled": count.doubled}
@@ -335,6 +354,12 @@ def measure(spark: SparkSession, options: argparse.Namespace) -> dict[str, Any]:
         compared["streaming_delay_p95_s"] = values["streaming_delay_s"]["p95"]
     if "stored_ack_ms" in values:
         compared["stored_ack_p99_ms"] = values["stored_ack_ms"]["p99"]
+    if "tables" in values:
+        tables = values["tables"]
+        compared["table_loading_ratio"] = tables["loading"]["ratio"]
+        compared["table_mean_by_station_ratio"] = max(one["ratio"] for one in tables["mean_by_station"].values())
+        compared["table_station_hour_ratio"] = tables["station_hour"]["polars"]["ratio"]
+        compared["table_files_per_day"] = tables["files_per_day"]
     values["bars"] = {
         name: compared[name] is not None and compared[name] <= bar for name, bar in BARS.items() if name in compared
     }
@@ -368,6 +393,9 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--write-rate", type=float, default=5000.0)
     made.add_argument("--stored-rate", type=float, default=1000.0)
     made.add_argument("--write-s", type=float, default=8.0, help="duration of each write load; 0 skips that part")
+    made.add_argument("--table-rows", type=int, default=500_000, help="rows that the pipeline loads; 0 skips that part")
+    made.add_argument("--table-rounds", type=int, default=16)
+    made.add_argument("--only-tables", action="store_true", help="measure only the pipeline's tables")
     made.add_argument("--memory", default="2g", help="heap size of Spark's JVM")
     made.add_argument("--folder", type=Path, default=None, help="directory for the logs (default: a temporary one)")
     made.add_argument("--bars", action="store_true", help="also fail if a performance target is missed")

@@ -15,7 +15,7 @@ from bench.spark import command as bench
 @pytest.mark.slow
 def test_it_measures_and_counts(spark: SparkSession, tmp_path: Path) -> None:
     small = ["--rows", "1500", "--slots", "2", "--repeats", "1", "--trigger-s", "1", "--warm-up-s", "0"]
-    live = ["--stream-rate", "300", "--stream-s", "4", "--write-s", "0"]
+    live = ["--stream-rate", "300", "--stream-s", "4", "--write-s", "0", "--table-rows", "0"]
     values = bench.measure(spark, bench.parser().parse_args([*small, *live, "--folder", str(tmp_path)]))
     assert (values["rows"], values["lost"], values["doubled"]) == (1500 + 1200, 0, 0)
     assert values["ours_rows_per_second"] > 0
@@ -33,6 +33,16 @@ def test_it_measures_and_counts(spark: SparkSession, tmp_path: Path) -> None:
     assert values["segment_age_s"] == 1
     assert set(values["bars"]) == {"read_ratio", "named_read_ratio", "streaming_delay_p95_s"}
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+def test_it_measures_the_tables(spark: SparkSession, tmp_path: Path) -> None:
+    small = ["--only-tables", "--table-rows", "2000", "--table-rounds", "1", "--repeats", "1"]
+    values = bench.measure(spark, bench.parser().parse_args([*small, "--folder", str(tmp_path)]))
+    assert (values["rows"], values["lost"], values["doubled"]) == (20_000, 0, 0)
+    assert set(values["tables"]["station_hour"]) == {"spark", "duckdb", "polars"}
+    assert values["tables"]["files_per_day"] == 2
+    assert len(values["bars"]) == 4
 
 
 def test_what_is_lost_and_doubled() -> None:
