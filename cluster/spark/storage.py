@@ -92,7 +92,7 @@ class SparkStorage:
             reader = self.spark.read.schema(schema).options(**_READING, **options, **folders)
             rows = reader.parquet(*(f"{root}/{path}" for path in paths))
             # Spark only warns about a file that is deleted between its existence check and its listing.
-            if len(rows.inputFiles()) < len(set(paths)):
+            if _lacks_files(rows, len(set(paths))):
                 raise SparkError(f"{self.disk}: a file was deleted while Spark planned the query")
         return rows
 
@@ -164,6 +164,15 @@ class SparkStorage:
 def spark_path(path: Path) -> str:
     """Return a local path as Hadoop's URI, because a cluster has another working directory and default file system."""
     return f"file://{path.resolve()}"
+
+
+def _lacks_files(rows: DataFrame, wanted: int) -> bool:
+    try:
+        return len(rows.inputFiles()) < wanted
+    except PySparkException as error:
+        if "ATTEMPT_ANALYSIS_IN_PIPELINE_QUERY_FUNCTION" in str(error):  # Declarative Pipelines list the files later
+            return False
+        raise
 
 
 def _null(name: str, kind: Any) -> str:
