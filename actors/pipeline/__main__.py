@@ -43,7 +43,8 @@ class PipelineProcess:
     async def run(self) -> None:
         """Return when a thread has ended or hangs."""
         await self._exchange()  # a reload may have changed the tables
-        threads = [threading.Thread(target=one.run, daemon=True) for one in (self._loader, *self._exporters)]
+        loops = [self._loader.run, *(one.run for one in self._exporters)]
+        threads = [threading.Thread(target=loop, daemon=True) for loop in loops]
         for thread in threads:
             thread.start()
         while all(thread.is_alive() for thread in threads):
