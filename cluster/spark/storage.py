@@ -219,6 +219,7 @@ def hadoop_settings(disk: S3Disk) -> dict[str, str]:
     given = _connection(disk)
     names = {"region": "endpoint.region"}
     settings = {names.get(name, name.replace("_", ".")): value for name, value in given.items()}
+    settings["impl.disable.cache"] = "true"  # Hadoop would keep a bucket's first credentials, also for other sessions
     if "endpoint" in given:
         settings["path.style.access"] = "true"
     if "access_key" in given:

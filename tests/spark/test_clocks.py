@@ -11,6 +11,7 @@ from pyspark.sql import SparkSession
 from pyspark.sql import functions as F
 
 from cluster.output.disk import LocalDisk
+from cluster.reading_time import reading_time_s
 from cluster.spark import number, text
 from cluster.spark.jobs import running, series, tables
 from cluster.spark.jobs.options import JobOptions
@@ -49,6 +50,15 @@ TIMES: list[tuple[Any, float]] = [
     (" 2026/03/01 12:00:30 ", NOON + 30),
     ("2026-03-01T13:00:00.5+01:00", NOON + 0.5),
     ("2026-03-01T13:00:00+0100", NOON),
+    ("2026-03-01T13:00+01:00", NOON),
+    ("2026-03-01t12:00z", NOON),
+    ("2026-03-01T13:00:00+01:00[Europe/Madrid]", NOON),
+    ("2026-03-01 13:00:00.25 +0100 CET", NOON + 0.25),
+    ("2026.3.1 12:00:00 UTC", NOON),
+    ("20260301T120000Z", NOON),
+    ("2026-03-01_12:00:00,5", NOON + 0.5),
+    ("2026-03-01", NOON - 12 * 3600),
+    ("0001-01-01T00:00:00+01:00", ACCEPTED_S),
     ("12:00", ACCEPTED_S),
     ("at noon", ACCEPTED_S),
     (1e300, ACCEPTED_S),
@@ -67,7 +77,8 @@ def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monke
         place: right for place, (_, right) in enumerate(TIMES)
     }
     counted = running.count_times(log, columns)
-    assert counted == Times(publications=len(TIMES), without=1, unread=3, ahead=2)
+    assert counted == Times(publications=len(TIMES), without=1, unread=4, ahead=2)
+    assert [reading_time_s({"time": time}, ACCEPTED_S) for time, _ in TIMES] == [right for _, right in TIMES]
     said: list[str] = []
     monkeypatch.setattr(series, "batch", lambda log, options: [])
     running.run_batch("series", log, JobOptions(), tmp_path, said.append)

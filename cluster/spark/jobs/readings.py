@@ -31,6 +31,16 @@ TIMES = "times"
 MAPS = ("numbers", "integers", "strings")
 ISO = r"^\d{4}-\d\d?-\d\d?([T ]\d.*)?$"
 """Matches text that starts with a date. Spark would interpret a bare time as today."""
+REWRITES = (
+    (r"^(\d{4})[/.](\d\d?)[/.]", "$1-$2-"),
+    (r"^(\d{4})(\d\d)(\d\d)(?![\d.])", "$1-$2-$3"),
+    (r"^(\d{4}-\d\d?-\d\d?)\D(\d\d):?(\d\d):?(\d\d)?(?:[.,](\d+))?", "$1T$2:$3:$4.$5"),
+    (r":\.(?!\d)", ":00."),
+    (r"\.(?!\d)", ""),
+    (r" ?(?:UTC|GMT)?([+-]\d\d):?(\d\d)(?: [A-Z]{3,5}|\[[\w/+-]{1,40}\])?$", "$1:$2"),
+    (r" ?(?:UTC|GMT|Z(?:\[UTC\])?)$", "Z"),
+)
+"""Patterns and replacements that turn the forms of `cluster.timestamps` into the one that Spark parses."""
 
 
 class Times(msgspec.Struct, frozen=True):
@@ -62,16 +72,15 @@ class Times(msgspec.Struct, frozen=True):
 def own_time(columns: ReadingColumns) -> Column:
     """Parse a publication's time attribute as a timestamp, or null if it is missing or invalid."""
     written = F.trim(F.col("strings")[columns.time])
-    written = F.regexp_replace(written, r"^(\d{4})[/.](\d\d?)[/.]", "$1-$2-")
-    written = F.regexp_replace(written, r"(:\d\d(?:\.\d+)?[+-]\d\d)(\d\d)$", "$1:$2")
     counted = F.when(written.rlike(r"^\d{9,}(\.\d+)?$"), written.cast("double"))
+    dated = F.upper(written)
+    for pattern, replacement in REWRITES:
+        dated = F.regexp_replace(dated, pattern, replacement)
+    parsed = F.unix_micros(F.try_to_timestamp(F.regexp_extract(dated, ISO, 0)))
     micros = F.coalesce(
-        _micros(F.col("integers")[columns.time]), _micros(F.coalesce(F.col("numbers")[columns.time], counted))
+        _micros(F.col("integers")[columns.time]), _micros(F.coalesce(F.col("numbers")[columns.time], counted)), parsed
     )
-    return F.coalesce(
-        F.timestamp_micros(F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros)),
-        F.when(written.rlike(ISO), F.try_to_timestamp(written)),
-    )
+    return F.timestamp_micros(F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros))
 
 
 def _micros(value: Column) -> Column:

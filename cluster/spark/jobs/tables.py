@@ -24,6 +24,7 @@ from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
 from cluster.files import sync_folder
+from cluster.spark.session import is_local
 from cluster.spark.storage import spark_path
 
 CHECKPOINTS = "_checkpoints"
@@ -77,6 +78,11 @@ def write(result: FinishedTable, folder: Path) -> Path:
         frame.repartition(1).sortWithinPartitions(*table.keys).write.parquet(target)
     else:
         frame.repartition(MONTH).sortWithinPartitions(MONTH, *table.keys).write.partitionBy(MONTH).parquet(target)
+    # An executor that lacks the shared folder writes to its own disk, and Spark still reports success.
+    if not is_local(frame.sparkSession) and frame.count() != sum(
+        pq.read_metadata(file).num_rows for file in fresh.rglob("*.parquet")
+    ):
+        raise SparkError(f"{folder}: some of Spark's files are missing; all its machines must share this folder")
     if place.exists():
         place.rename(old)
     fresh.rename(place)
