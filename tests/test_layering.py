@@ -24,7 +24,7 @@ PACKAGES = ("cluster", "autoscaler", "actors")
 
 FLOORS = (
     ("errors", "messages", "duration", "clock", "loopback", "timestamps", "quantities", "timeouts", "files"),
-    ("wire", "yaml_lines", "past", "failure_policy", "health", "quota"),
+    ("wire", "yaml_lines", "past", "failure_policy", "health", "quota", "turns"),
     ("language", "reading_time"),
     ("folding",),
     ("conditions", "payloads", "interest"),
@@ -89,6 +89,8 @@ ALLOWED = {
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.duration", "datetime"): "a timedelta that it is given",
     ("cluster.past", "datetime"): "it parses and prints the times that it is given",
+    ("cluster.turns", "asyncio"): "it paces long work for the client and the servers",
+    ("cluster.turns", "time"): "likewise",
     ("cluster.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",
     ("cluster.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
     ("cluster.folding.spans", "datetime"): "the local calendar of a time that it is given",

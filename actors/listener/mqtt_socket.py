@@ -6,12 +6,12 @@ The first byte selects the transport: no MQTT connection starts with the `G` of 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from actors.listener.client_socket import ClientSocket, SocketOwner
 from cluster.loopback import is_loopback
+from cluster.turns import Turn
 from cluster.wire.proxy_header import UNLISTED, begins_header
 
 if TYPE_CHECKING:
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 GET = ord("G")
 READ_BYTES = 16 << 10
 """Maximum size of one read. It holds 2,300 of the smallest messages, which take about 50 ms under a role's filter."""
-TURN_S = 0.005
-"""After full reads have taken this long, the socket rests until the next iteration of the event loop."""
 
 
 class WebRules(NamedTuple):
@@ -43,7 +41,7 @@ class MqttSocket(ClientSocket):
         self._web: WebSocket | None = None
         self._has_begun = False
         self._is_paused = False
-        self._spent_s = 0.0
+        self._turn = Turn()
 
     def pause(self) -> None:
         self._is_paused = True
@@ -66,11 +64,9 @@ class MqttSocket(ClientSocket):
             self._forward(nbytes)
             return
         # uvloop reads up to 32 full buffers in a row, however long each of them takes.
-        began_s = time.perf_counter()
+        self._turn.is_over()  # starts the turn
         self._forward(nbytes)
-        self._spent_s += time.perf_counter() - began_s
-        if self._spent_s >= TURN_S and self._linger is None:
-            self._spent_s = 0.0
+        if self._turn.is_over() and self._linger is None:
             super().pause()
             asyncio.get_running_loop().call_soon(self._end_rest)
 

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from actors.ngsi.storage import Storage
 from actors.ngsi.subscriptions import Subscriptions
-from cluster.client.turns import Turn, in_turns
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.ngsi.changes import Change, Update
 from cluster.ngsi.entity import DEFAULT_TYPE, EXPIRES, Entity
@@ -32,6 +31,7 @@ from cluster.ngsi.publication import (
 )
 from cluster.ngsi.query import Query
 from cluster.ngsi.syntax import date_at, in_paths
+from cluster.turns import Turn, in_turns
 from cluster.users.permission import Permission
 
 TRANSIENT_S: Final = 60.0
@@ -115,7 +115,7 @@ class Entities:
             update, now_us = update_for(entity), self._storage.now_us()
             change, skipped = apply_as(permission, self._payloads, entity, update, now_us)
             if change is not None:
-                await self._publish(replace(change, correlator=correlator), entity, now_us, turn)
+                await self._publish(replace(change, correlator=correlator), entity, permission.user, now_us, turn)
             return change, skipped
 
     def _to_change(self, permission: Permission, target: Target, creates: bool) -> Entity:
@@ -131,19 +131,19 @@ class Entities:
             raise NgsiError(f"permission: this user may not change the entity {target}", "Forbidden")
         return entity
 
-    async def _publish(self, change: Change, before: Entity, now_us: int, turn: Turn) -> None:
+    async def _publish(self, change: Change, before: Entity, user: str, now_us: int, turn: Turn) -> None:
         entity, key = change.entity, replacing_key(change.entity)
         matching = await self._subscriptions.matching(change, now_us, turn)
         with self._subscriptions.triggered(matching, change, before, now_us) as (change, notified):
             if change.alteration == "entityDelete":
-                await self._storage.put(key, publication(change, notified), TRANSIENT_S)
+                await self._storage.put(key, publication(change, notified), TRANSIENT_S, user)
                 self._discard(entity)
                 await self._storage.delete(key)
             else:
                 attributes = publication(change, notified)
                 if notified and not before.created_us:  # a refused creation must not notify
-                    await self._storage.reserve(key, TRANSIENT_S)
-                await self._storage.put(key, attributes)
+                    await self._storage.reserve(key, TRANSIENT_S, user)
+                await self._storage.put(key, attributes, user=user)
                 self._remember(entity)
         await self._subscriptions.store_deactivated()
 

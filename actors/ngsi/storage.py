@@ -21,6 +21,7 @@ from typing import Any, Final
 from cluster.client import Client
 from cluster.errors import ConnectionLostError, KittiwakeError, RejectedError
 from cluster.ngsi.errors import NgsiError
+from cluster.wire.reserved import NGSI_USER
 
 Connect = Callable[..., Client]
 """Returns a client, given a suffix for its client id and further arguments of `local_client`."""
@@ -89,20 +90,21 @@ class Storage:
             self._is_superseded = True
             raise SupersededError(_SUPERSEDED)
 
-    async def put(self, key: str, attributes: Mapping[str, Any], valid_for: float = math.inf) -> None:
-        """Store a record, and return when it is on disk and in the queues of its subscribers."""
+    async def put(self, key: str, attributes: Mapping[str, Any], valid_for: float = math.inf, user: str = "") -> None:
+        """Store a record in the user's share, and return when it is on disk and in the queues of its subscribers."""
+        attributes = {**attributes, NGSI_USER: user} if user else attributes
         try:
             await self.writer.publish(attributes, key=key, valid_for=valid_for)
         except RejectedError as error:
             code = "RequestEntityTooLarge" if error.sequence is None else "ServiceUnavailable"
             raise NgsiError(f"the cluster cannot store this: {error.reason}", code) from error
 
-    async def reserve(self, key: str, valid_for: float) -> None:
+    async def reserve(self, key: str, valid_for: float, user: str) -> None:
         """Store a placeholder for a new record, or raise NgsiError at the limit for retained publications.
 
         The cluster delivers a publication even if it cannot retain it, but accepts a replacement at that limit.
         """
-        await self.put(key, {WRITER: True}, valid_for)
+        await self.put(key, {WRITER: True}, valid_for, user)
 
     async def delete(self, key: str) -> None:
         await self.writer.unpublish(key=key)

@@ -23,10 +23,10 @@ from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, Active
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
-from cluster.client.turns import in_turns
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
+from cluster.turns import in_turns
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
 
 log = logging.getLogger("kittiwake.web")

@@ -20,7 +20,6 @@ Its helpers:
     filters          conversion of any filter form to the text that is sent
     loop_thread      the event loop thread of the blocking client
     notices          log messages
-    turns            long work in short turns of the event loop
 
 Networking:
 

@@ -33,7 +33,6 @@ from actors.web.api.logins import Caller
 from actors.web.bodies import check_containers
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker, Limits
-from cluster.client.turns import in_turns
 from cluster.config import Config, MqttPayload
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.duration import seconds_of
@@ -43,6 +42,7 @@ from cluster.mqtt.topics import is_reserved, is_topic
 from cluster.payloads.decoded import TooManyReadingsError
 from cluster.payloads.flattening import flattened
 from cluster.payloads.mapping import child
+from cluster.turns import in_turns
 from cluster.wire.content import Content, content_attributes
 from cluster.wire.frames import OVERLOADED
 from cluster.wire.split import reading_content, reading_payload

@@ -15,7 +15,6 @@ import msgspec
 from actors.web.console.publications import SeenPublication, pages_backwards
 from cluster.admin import Document
 from cluster.client import Client, Notification
-from cluster.client.turns import in_turns
 from cluster.config import Config
 from cluster.errors import FilterError
 from cluster.folding.query import Query
@@ -23,6 +22,7 @@ from cluster.folding.subscription import read_subscription
 from cluster.language import Filter, parse
 from cluster.language.fitting import Seen, fit_of
 from cluster.language.limits import FilterLimits
+from cluster.turns import in_turns
 
 SAMPLE_ROWS: Final = 10_000
 SAMPLE_BYTES: Final = 32 << 20

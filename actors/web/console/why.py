@@ -18,10 +18,10 @@ from actors.web.console.stops import way_of
 from actors.web.console.trying import read_text
 from cluster.admin import Admin, Document
 from cluster.client.core.attributes import AttributePacker, Limits
-from cluster.client.turns import in_turns
 from cluster.config import Config
 from cluster.errors import FilterError, KittiwakeError, RejectedError
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
+from cluster.turns import in_turns
 
 FOUND_MAX = 20
 SEARCH_S = 2.0

@@ -31,11 +31,11 @@ from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in,
 from actors.web.portal.extraction import Extractor
 from actors.web.portal.series import Bounds, Crossing
 from actors.web.users import KnownUsers, Visitor
-from cluster.client.turns import in_turns
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.readings.limits import Limits
 from cluster.readings.reading import Reading, ReadingColumns
+from cluster.turns import in_turns
 from cluster.users.permission import Permission
 from cluster.wire.results import PUBLISHER_PREFIX
 

@@ -15,17 +15,24 @@ TURN_S = 0.003
 class Turn:
     """The time that one job may use in each iteration of the event loop. The job's tasks share one instance."""
 
+    __slots__ = ("_until_s",)
+
     def __init__(self) -> None:
         self._until_s = 0.0
 
+    def is_over(self) -> bool:
+        """Return whether the job must wait for the next iteration. The first call in an iteration starts the turn."""
+        # Not the loop's clock: uvloop's stands still within an iteration.
+        if self._until_s:
+            return self._until_s < time.monotonic()
+        self._until_s = time.monotonic() + TURN_S
+        asyncio.get_running_loop().call_soon(self._end)
+        return False
+
     async def wait(self) -> None:
         """Return at once if the turn has time left, and otherwise in a later iteration."""
-        # Not the loop's clock: uvloop's stands still within an iteration.
-        while 0 < self._until_s < time.monotonic():
+        while self.is_over():
             await asyncio.sleep(0)
-        if not self._until_s:
-            self._until_s = time.monotonic() + TURN_S
-            asyncio.get_running_loop().call_soon(self._end)
 
     def _end(self) -> None:
         self._until_s = 0.0
@@ -33,9 +40,8 @@ class Turn:
 
 async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
     """Iterate over the items, letting other tasks run every TURN_S seconds."""
-    until_s = time.monotonic() + TURN_S
+    turn = Turn()
     for item in items:
-        yield item
-        if time.monotonic() > until_s:
+        while turn.is_over():  # `wait` would cost a coroutine for each item
             await asyncio.sleep(0)
-            until_s = time.monotonic() + TURN_S
+        yield item
