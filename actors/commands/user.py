@@ -93,7 +93,7 @@ def user(ctx: click.Context) -> None:
     everything. Once it has a user, every client must log in.
 
     \b
-    kittiwake user add pza-espana --role publisher
+    kittiwake user add importer --role publisher
     kittiwake user list
     """
     gc.disable()  # parses a file of 10,000 users four times as fast, and the command is short-lived
@@ -148,7 +148,7 @@ def add(
     and link.
 
     \b
-    kittiwake user add pza-espana --role publisher
+    kittiwake user add importer --role publisher
     kittiwake user add maria --role operator --password
     kittiwake user add guest --role subscriber --anonymous
     """

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 import secrets
 from collections.abc import Iterator
@@ -22,7 +23,6 @@ from actors.ngsi.storage import Storage
 from actors.sinks.urls import AllowedUrls
 from actors.storage.ngsi_key import NGSI_KEY
 from actors.web.api.logins import Caller
-from cluster.client.turns import Turn
 from cluster.config import Config
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.ngsi.changes import Change
@@ -33,7 +33,7 @@ from cluster.ngsi.publication import SUBSCRIPTION, may_read
 from cluster.ngsi.subscription import Subscription, parse_definition
 from cluster.ngsi.syntax import date_at
 from cluster.ngsi.triggers import Trigger, Triggers
-from cluster.quota import may_take
+from cluster.turns import Turn
 from cluster.users.document import LISTED
 from cluster.users.gate import Gate
 from cluster.users.permission import Permission
@@ -187,7 +187,8 @@ class Subscriptions:
             for one in others
             if one.service == subscription.service and one.definition.notification.endpoint == endpoint
         )
-        return next(alike, secrets.token_hex(6))
+        # The broker gives each start of a name its own share of the durable sessions (`sharer_of`).
+        return next(alike, f"{hashlib.sha256(subscription.owner.encode()).hexdigest()[:8]}.{secrets.token_hex(6)}")
 
     async def _open_queue(self, name: str, subscription: Subscription) -> None:
         permission = self._permission_of(subscription)
@@ -195,14 +196,13 @@ class Subscriptions:
         held = len({queue for one in self._owned(subscription.owner) for queue in one.queues})
         if most is not None and held >= most:
             raise NgsiError(f"this user has {most} endpoints, the role's durable_sessions", "NoResourcesAvailable")
-        user = subscription.owner
-        if user and not may_take(user, limit=self.config.durable.sessions, used=len(self._queues), held=held):
-            raise NgsiError(f"this user has {held} endpoints, its share of durable.sessions", "NoResourcesAvailable")
         self._queues[name] = Queue(name, self)
         try:
             await self._queues[name].open()
         except KittiwakeError as error:
-            raise NgsiError(f"no queue can be opened for this endpoint: {error}", "ServiceUnavailable") from error
+            is_at_share = subscription.owner and getattr(error, "code", "") == "durable"
+            code = "NoResourcesAvailable" if is_at_share else "ServiceUnavailable"
+            raise NgsiError(f"no queue can be opened for this endpoint: {error}", code) from error
 
     async def _delete_unused(self, subscription: Subscription) -> None:
         used = {name for one in self._owned(subscription.owner) for name in one.queues}
@@ -210,7 +210,8 @@ class Subscriptions:
             await self._queues.pop(name).close(delete=True)
 
     async def _store(self, subscription: Subscription) -> None:
-        await self.storage.put(_key(subscription.id), {SUBSCRIPTION: self._cipher.encrypt(subscription)})
+        record = {SUBSCRIPTION: self._cipher.encrypt(subscription)}
+        await self.storage.put(_key(subscription.id), record, user=subscription.owner)
 
     def _owned(self, user: str) -> list[Subscription]:
         return [one.subscription for one in self.triggers.by_id.values() if one.subscription.owner == user]

@@ -185,7 +185,7 @@ class Durable(Settings, frozen=True):
     counted as dropped with the reason `quota`.
     queue_bytes: Maximum bytes of notifications stored per session.
     total_bytes: Maximum bytes stored for all sessions. Above it, a session that receives a notification drops its
-    oldest.
+    oldest. Users who have few bytes share a reserve of another quarter.
     expires_s: How long a disconnected session is kept, unless the client sets its own expiry.
     expires_s_max: The longest expiry that a client may request.
     max_deliver: How many times an application may receive a notification without acknowledging it before it goes to the
@@ -225,7 +225,8 @@ class FoldingSettings(Settings, frozen=True):
     grace_ms: Time-triggered results are delayed by this much, so that readings still in flight are included. null means
     2 seconds, or `timing.role_lost_ms` plus 0.5 seconds if that is longer. With `store.url`, it is at least
     `timing.machine_lost_ms` plus 0.5 seconds.
-    conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session.
+    conditions: Maximum defined conditions and shared rules in the cluster. Each uses one durable session. Users
+    who have few share a reserve of another quarter.
     shared_lease_s: A shared rule is removed about this long after its last subscription closes.
     reconnect_grace_s: After a restart, `silent` gives devices extra time to reconnect: as long as the broker was down,
     but at most this long.

@@ -11,6 +11,7 @@ from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState
+from cluster.quota import may_take
 from cluster.users.document import UsersDocument, decode
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission, permission_in
 from cluster.wire.results import EXPIRED, SHARED_PREFIX
@@ -94,12 +95,12 @@ class DefinitionList:
         return permission
 
     def _check_limit(self, permission: Permission) -> None:
-        most = self.config.folding.conditions
-        if len(self.by_name) >= most:
+        most, user, own = self.config.folding.conditions, permission.user, permission.limits.conditions
+        held = sum(one.user == user for one in self.by_name.values())
+        if not may_take(user, limit=most, used=len(self.by_name), held=held):
             reason = f"the cluster has {most} conditions and shared rules, as many as folding.conditions allows"
             raise RefusedError(reason, code="too_many", limit=most)
-        user, own = permission.user, permission.limits.conditions
-        if own is not None and sum(one.user == user for one in self.by_name.values()) >= own:
+        if own is not None and held >= own:
             reason = f"user {user!r} has {own} conditions and shared rules, as many as its role allows"
             raise RefusedError(reason, code="too_many", limit=own)
 

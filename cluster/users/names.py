@@ -9,7 +9,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.config.sinks import SESSION_PREFIX
+from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 NAME: Final = re.compile(r"[A-Za-z0-9._@:|-]{1,64}")
 """Role names, and the user names that a token or the external user directory may assert."""
@@ -46,6 +48,19 @@ def prefix_of(user: str) -> str:
 def owner_of(client_id: str) -> str:
     """Return the name of the user who owns a client id."""
     return client_id.partition("/")[0].replace("%2F", "/").replace("%25", "%")
+
+
+def sharer_of(client_id: str) -> str:
+    """Return whose share of a pool (`cluster/quota.py`) a client draws from. That is usually its user.
+
+    Conditions share one, and shared rules another, because any subscriber can start a shared rule. The NGSI server's
+    queues have a share for each NGSI user, whom the part of their name before the dot stands for.
+    """
+    if client_id.startswith(PUBLISHER_PREFIX):
+        return PUBLISHER_PREFIX + SHARED_PREFIX * client_id.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
+    if client_id.startswith(SERVER_CLIENT_ID) and "." in client_id:
+        return client_id.partition(".")[0]
+    return owner_of(client_id)
 
 
 def holds_backlog(client_id: str) -> bool:

@@ -6,7 +6,7 @@ import pytest
 import uvloop
 
 from actors.ngsi import server
-from cluster.client import turns
+from cluster import turns
 from cluster.ngsi import triggers
 from cluster.ngsi.changes import Change
 from cluster.ngsi.entity import Attribute, Entity
@@ -94,7 +94,7 @@ async def test_subscriptions_endpoints_and_pending_updates_have_a_share_per_user
     monkeypatch.setattr(server, "PENDING_BYTES", 2 * server.REQUEST_BYTES)
     write_users(tmp_path, ROLES)
     async with (
-        edge_broker(tmp_path, durable={"sessions": 8}) as broker,
+        edge_broker(tmp_path, durable={"sessions": 9}) as broker,
         endpoint() as hook,
         ngsi_api(broker.config) as api,
     ):
@@ -105,7 +105,7 @@ async def test_subscriptions_endpoints_and_pending_updates_have_a_share_per_user
             return "" if reply.status == 201 else reply.body["description"]
 
         assert [await subscribe("three", f"/{path}") for path in "abcdefgh"] == [""] * 8
-        assert "8 endpoints, its share" in await subscribe("three", "/i")
+        assert "durable.sessions" in await subscribe("three", "/i")
         assert [await subscribe("three", "/a") for _ in range(2)] == ["", ""]
         assert "10 subscriptions with an idPattern, the limit" in await subscribe("three", "/a")
         assert await subscribe("maria", "/a") == ""
@@ -113,6 +113,15 @@ async def test_subscriptions_endpoints_and_pending_updates_have_a_share_per_user
         body = {"id": "a", "type": "Room", "t": {"value": "x" * 2 * server.REQUEST_BYTES}}
         assert (await api("POST /v2/entities", body, **login("s1"))).status == 429
         await api.upsert("a", headers=login("s1"))
+
+
+@conversation
+async def test_entities_have_a_share_per_user(tmp_path):
+    write_users(tmp_path, {role: {"publish": "all"} for role in ROLES})
+    async with edge_broker(tmp_path, valid={"publications": 16}) as broker, ngsi_api(broker.config) as api:
+        for user, count in (("s1", 15), ("maria", 2)):  # the server's own record is the sixteenth
+            replies = [await api("POST /v2/entities", {"id": f"{user}{n}"}, **login(user)) for n in range(count + 1)]
+            assert [one.status for one in replies] == [201] * count + [503]
 
 
 @scenario

@@ -185,7 +185,8 @@ class Login:
         if connection.permission.user:
             self._check_limits(connection.permission, hello, is_new=older is None)
         creates_session = hello.durable and self._resident_sessions.find(hello.client_id) is None
-        if creates_session and not self._resident_sessions.has_space_for(connection.permission.user):
+        has_share = bool(connection.permission.user) or hello.client_id.startswith(PUBLISHER_PREFIX)
+        if creates_session and not self._resident_sessions.has_space_for(hello.client_id, has_share=has_share):
             raise Refusal(
                 "durable", f"{self._durable.sessions} durable sessions live here, the limit (durable.sessions)"
             )

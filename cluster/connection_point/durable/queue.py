@@ -8,7 +8,7 @@ Positions are assigned in order. Each is unsettled, settled, or reserved for a n
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from operator import attrgetter
 
@@ -17,6 +17,9 @@ import msgspec
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
 from cluster.connection_point.journal import Append, Discard, Write
+from cluster.quota import may_take
+from cluster.users.names import sharer_of
+from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Ranges
 
 
@@ -25,12 +28,37 @@ class SharedUsage:
 
     def __init__(self) -> None:
         self.bytes = 0
+        self.by_sharer: Counter[str] = Counter()
+
+
+class Share:
+    """One session's access to the `SharedUsage`, which counts the session's bytes for its user."""
+
+    def __init__(self, usage: SharedUsage, client_id: str) -> None:
+        self._usage = usage
+        self._sharer = sharer_of(client_id)
+        self.is_owned = False
+
+    def add(self, size: int) -> None:
+        self._usage.bytes += size
+        by_sharer = self._usage.by_sharer
+        by_sharer[self._sharer] += size
+        if not by_sharer[self._sharer]:
+            del by_sharer[self._sharer]
+
+    def fits(self, size: int, limit: int) -> bool:
+        """Return whether `size` more bytes are within the limit for all sessions, or the user's part of its reserve."""
+        usage, sharer = self._usage, self._sharer
+        if usage.bytes + size <= limit:
+            return True
+        has_share = self.is_owned or sharer.startswith(PUBLISHER_PREFIX)
+        return has_share and may_take(sharer, size, limit=limit, used=usage.bytes, held=usage.by_sharer[sharer])
 
 
 class UnsettledQueue:
-    def __init__(self, number: int, usage: SharedUsage, config: Durable) -> None:
+    def __init__(self, number: int, share: Share, config: Durable) -> None:
         self._number = number
-        self._usage = usage
+        self._share = share
         self._config = config
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         """The notifications in ascending position order."""
@@ -70,7 +98,7 @@ class UnsettledQueue:
         size = entry.size
         self._append(entry, size)
         self.bytes += size
-        self._usage.bytes += size
+        self._share.add(size)
         if not stored:
             self._fresh.append(entry)
 
@@ -90,7 +118,7 @@ class UnsettledQueue:
         """Remove a notification and mark its position as done (settled)."""
         size = self.entries.pop(position).size
         self.bytes -= size
-        self._usage.bytes -= size
+        self._share.add(-size)
         self.settled.add(position)
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
@@ -98,11 +126,11 @@ class UnsettledQueue:
         gained = len(entry.numbers) - len(numbers)
         entry.numbers = numbers
         self.bytes -= gained
-        self._usage.bytes -= gained
+        self._share.add(-gained)
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
-        self._usage.bytes -= self.bytes
+        self._share.add(-self.bytes)
         self.bytes = 0
         self.entries.clear()
 
@@ -115,7 +143,7 @@ class UnsettledQueue:
         return (
             len(self.entries) > config.queue_messages
             or self.bytes > config.queue_bytes
-            or self._usage.bytes > config.total_bytes
+            or not self._share.fits(0, config.total_bytes)
         )
 
     @property
@@ -125,7 +153,7 @@ class UnsettledQueue:
         return (
             2 * len(self.entries) < config.queue_messages
             and 2 * self.bytes < config.queue_bytes
-            and self._usage.bytes < config.total_bytes
+            and self._share.fits(1, config.total_bytes)
         )
 
     @property

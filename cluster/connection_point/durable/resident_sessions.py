@@ -12,7 +12,7 @@ from cluster.connection_point.durable import DurableSession, SharedUsage
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.quota import may_take, with_reserve
 from cluster.users.gate import Gate
-from cluster.users.names import INTERNAL_USER, owner_of
+from cluster.users.names import owner_of, sharer_of
 
 
 class ResidentSessions:
@@ -42,12 +42,12 @@ class ResidentSessions:
     def count_of(self, user: str) -> int:
         return sum(owner_of(one) == user for one in self._sessions)
 
-    def has_space_for(self, user: str) -> bool:
-        """Return whether another session is within the user's share of `durable.sessions`."""
-        limit, used = self._config.durable.sessions, len(self._sessions)
-        if user == INTERNAL_USER:  # the NGSI server holds the sessions of all its users, and applies their shares
-            return used < with_reserve(limit)
-        return used < limit or may_take(user, limit=limit, used=used, held=self.count_of(user))
+    def has_space_for(self, client_id: str, *, has_share: bool) -> bool:
+        """Return whether another session is within `durable.sessions`, or within the client's share of its reserve."""
+        limit, used, sharer = self._config.durable.sessions, len(self._sessions), sharer_of(client_id)
+        if used < limit or not has_share:
+            return used < limit
+        return may_take(sharer, limit=limit, used=used, held=sum(sharer_of(one) == sharer for one in self._sessions))
 
     def restore(self, recovered: Recovered) -> list[DurableSession]:
         """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""

@@ -28,7 +28,7 @@ from cluster.connection_point.durable.entries import (
 from cluster.connection_point.durable.losses import Losses
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.places import RESERVED, Places
-from cluster.connection_point.durable.queue import SharedUsage, UnsettledQueue
+from cluster.connection_point.durable.queue import Share, SharedUsage, UnsettledQueue
 from cluster.connection_point.durable.recent_publishers import RecentPublishers
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.shelf import Shelf
@@ -107,11 +107,7 @@ class DurableSession(SessionQueue):
         self.publishers = RecentPublishers()
         self.identity = ""
         """The `Permission.identity` of the session's user."""
-        self.is_owned = False
-        """Whether the session has ever belonged to a user.
-
-        If so, its stored filters may include that user's permission.
-        """
+        self._share = Share(usage, client_id)
         self.receives: str | None = None
         """The user's receive permission at the time when the session's rules built their state.
 
@@ -133,11 +129,11 @@ class DurableSession(SessionQueue):
         """When the last connection ended; None while connected, and until the first Tick after a restart."""
         self._journal = journal
         self._flow = flow
-        self._queue = UnsettledQueue(number, usage, config)
+        self._queue = UnsettledQueue(number, self._share, config)
         self._places = Places(self._queue)
         self._delivery_progress = DeliveryProgress(self._queue, config, flow, frame_bytes)
         self._losses = Losses()
-        self._shelf = Shelf(number, usage, config)
+        self._shelf = Shelf(number, self._share, config)
         self._settlement = Settlement(
             client_id, config.max_deliver, self._queue, self._delivery_progress, self._losses, journal, self.save
         )
@@ -157,7 +153,7 @@ class DurableSession(SessionQueue):
         session.expires_s = state.expires_s
         session._settlement.max_deliver = state.max_deliver
         session.name = state.name or saved.session
-        session.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
+        session._share.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
         session.mqtt = state.mqtt
         session.context = state.context
         session.arriving, session.frozen_to = state.arriving, state.frozen_to
@@ -334,9 +330,14 @@ class DurableSession(SessionQueue):
     def save_normal_form(self, number: int, normal_form: bytes) -> None:
         self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))
 
+    @property
+    def is_owned(self) -> bool:
+        """Whether the session has ever belonged to a user. If so, its stored filters may include that permission."""
+        return self._share.is_owned
+
     def mark_owned(self, identity: str) -> None:
         if not self.is_owned or (identity and not self.identity):
-            self.is_owned, self.identity = True, identity
+            self._share.is_owned, self.identity = True, identity
             self.save()
 
     def has_lost_owner(self, gate: Gate) -> bool:
@@ -639,7 +640,7 @@ class DurableSession(SessionQueue):
         self.name, self.receives = state.name, state.receives
         self.mqtt = state.mqtt
         self.publishers.inherit(state.publishers)
-        self.is_owned, self.identity = self.is_owned or state.owned, state.identity or self.identity
+        self._share.is_owned, self.identity = self.is_owned or state.owned, state.identity or self.identity
         self._losses.unreported = dict(state.untold)
         own = self._queue.put_before(state.upto, state.next_position, state.settled, entries)
         delivery_progress = self._delivery_progress

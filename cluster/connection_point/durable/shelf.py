@@ -20,7 +20,7 @@ import msgspec
 
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
-from cluster.connection_point.durable.queue import SharedUsage
+from cluster.connection_point.durable.queue import Share
 from cluster.connection_point.journal import ASIDE, Append, DiscardAside, Write
 from cluster.wire import columns
 
@@ -28,9 +28,9 @@ from cluster.wire import columns
 class Shelf:
     """The notifications that one durable session stores for its paused (set aside) subscriptions."""
 
-    def __init__(self, session: int, usage: SharedUsage, config: Durable) -> None:
+    def __init__(self, session: int, share: Share, config: Durable) -> None:
         self._session = session
-        self._usage = usage
+        self._share = share
         self._config = config
         self.numbers: set[int] = set()
         """The numbers of the subscriptions that the client has paused (set aside)."""
@@ -78,13 +78,13 @@ class Shelf:
     def _add(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
         self.bytes += entry.size
-        self._usage.bytes += entry.size
+        self._share.add(entry.size)
 
     def _remove(self, place: int) -> OwedNotification:
         entry = self.entries.pop(place)
         self.again.discard(place)
         self.bytes -= entry.size
-        self._usage.bytes -= entry.size
+        self._share.add(-entry.size)
         self._gone = max(self._gone, place if not self.entries else next(iter(self.entries)) - 1)
         return entry
 
@@ -99,7 +99,7 @@ class Shelf:
         while self.entries and (
             len(self.entries) + messages > config.queue_messages
             or self.bytes + size > config.queue_bytes
-            or self._usage.bytes > config.total_bytes
+            or not self._share.fits(0, config.total_bytes)
         ):
             if self._closed:
                 self._drop_closed()
@@ -176,7 +176,7 @@ class Shelf:
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
-        self._usage.bytes -= self.bytes
+        self._share.add(-self.bytes)
         self.bytes = 0
         self.entries.clear()
         self.again.clear()

@@ -24,7 +24,7 @@ class Usage:
         self.count = 0
         self.bytes = 0
         self.by_user: Counter[str] = Counter()
-        self._bytes_by_user: Counter[str] = Counter()
+        self.bytes_by_user: Counter[str] = Counter()
         self._largest = ""
         """The user with the most bytes, as of that user's last change."""
 
@@ -33,10 +33,10 @@ class Usage:
         self.count += step
         self.bytes += step * size
         self.by_user[user] += step
-        self._bytes_by_user[user] += step * size
+        self.bytes_by_user[user] += step * size
         if not self.by_user[user]:
-            del self.by_user[user], self._bytes_by_user[user]
-        elif user != self._largest and self._bytes_by_user[user] > self._bytes_by_user.get(self._largest, 0):
+            del self.by_user[user], self.bytes_by_user[user]
+        elif user != self._largest and self.bytes_by_user[user] > self.bytes_by_user.get(self._largest, 0):
             self._largest = user
 
     def user_shortage(self, user: str, most: int | None, times: int = 1) -> str | None:
@@ -51,7 +51,7 @@ class Usage:
         return f"{self.count} publications are valid at this connection point, the limit is {settings.publications}"
 
     def byte_shortage(self, settings: ValidSettings, user: str, size: int, times: int = 1) -> str | None:
-        limit, used, by_user = times * settings.bytes, self.bytes, self._bytes_by_user
+        limit, used, by_user = times * settings.bytes, self.bytes, self.bytes_by_user
         if user and user != self._largest:
             # One user can exceed the limit by replacing small values with large ones, which must not cost the reserve.
             used -= max(by_user.get(self._largest, 0) - limit, 0)

@@ -31,6 +31,7 @@ import msgspec
 from sortedcontainers import SortedDict, SortedList
 
 from cluster.config import ClientLimits, ValidSettings
+from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.connection_point.journal import (
     OfValid,
     Recovered,
@@ -43,7 +44,8 @@ from cluster.connection_point.valid.capacity import RESERVE, Usage
 from cluster.connection_point.valid.index import Key as Key
 from cluster.connection_point.valid.index import ValidIndex
 from cluster.messages import KeyHolder, ValidPublication
-from cluster.users.names import owner_of
+from cluster.users.names import sharer_of
+from cluster.wire.reserved import NGSI_USER
 from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 
 WITHDRAWALS_REMEMBERED = 10_000
@@ -83,6 +85,9 @@ class Kept:
         return len(self.payload) + len(self.key) + KEPT_BYTES
 
 
+_RESULT_KINDS = {PUBLISHER_PREFIX: "conditions", PUBLISHER_PREFIX + SHARED_PREFIX: "shared rules"}
+
+
 class ValidPublications:
     """A sorted store of retained publications, persisted through `write`. Adding and removing take O(log n)."""
 
@@ -96,8 +101,6 @@ class ValidPublications:
         self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
         self._usage = Usage()
         self._decided_usage = Usage()
-        self._result_counts: Counter[str] = Counter()  # by `_result_kind`
-        self._result_bytes: Counter[str] = Counter()
         self.index = ValidIndex()
         self.decisions = 0
         """A counter that grows whenever a publication stops waiting for its version.
@@ -135,18 +138,20 @@ class ValidPublications:
         """
         if key in self._valid or key in self._withdrawn:
             return None
-        settings, usage, user, kind = self._settings, self._usage, owner_of(key[0]), _result_kind(key[0])
+        settings, usage, user = self._settings, self._usage, _sharer(key, valid)
+        kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
+        sharer = user if login or kind else ""
         holder = self._holders.get(valid.key)
         times = RESERVE if holder is not None or (valid.key and not kind) else 1
-        is_own = holder is not None and owner_of(holder[0]) == user
+        is_own = holder is not None and sharer_of(holder[0]) == user
         reason = None if is_own else usage.user_shortage(user, user_most, times)
         if holder is None:
-            results, result_bytes = self._result_counts[kind], self._result_bytes[kind]
+            results, result_bytes = usage.by_user[user], usage.bytes_by_user[user]
             if kind and (4 * results >= settings.publications or 4 * result_bytes >= settings.bytes):
                 reason = reason or f"the results of {kind} take a quarter of the room for valid publications"
-            reason = reason or usage.count_shortage(settings, login, times)
+            reason = reason or usage.count_shortage(settings, sharer, times)
         if holder is None or valid.size > self._valid[holder].size:
-            reason = reason or usage.byte_shortage(settings, login, valid.size, times)
+            reason = reason or usage.byte_shortage(settings, sharer, valid.size, times)
         if reason is None:
             self._put(key, valid)
         return reason
@@ -157,13 +162,13 @@ class ValidPublications:
         Args:
             replaced: The publications that are retained under its key, at any connection point.
         """
-        settings, usage, user = self._settings, self._decided_usage, owner_of(key[0])
-        is_own = any(owner_of(one.publisher) == user for one in replaced)
+        settings, usage, user = self._settings, self._decided_usage, _sharer(key, self._valid[key])
+        is_own = any(sharer_of(one.publisher) == user for one in replaced)
         reason = None if is_own else usage.user_shortage(user, user_most)
         if replaced:
             return reason
-        size = self._valid[key].size
-        return reason or usage.count_shortage(settings, login) or usage.byte_shortage(settings, login, size)
+        size, sharer = self._valid[key].size, user if login or key[0].startswith(PUBLISHER_PREFIX) else ""
+        return reason or usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
 
     def take(self, key: Key, valid: Kept) -> None:
         """Store a departing peer's retained publication. Limits do not apply, because it was already acknowledged."""
@@ -229,14 +234,10 @@ class ValidPublications:
             self._holders[valid.key] = key
 
     def _count(self, key: Key, valid: Kept, step: int) -> None:
-        user, size = owner_of(key[0]), valid.size
+        user, size = _sharer(key, valid), valid.size
         self._usage.change(user, size, step)
         if valid.decided:
             self._decided_usage.change(user, size, step)
-        kind = _result_kind(key[0])
-        if kind:
-            self._result_counts[kind] += step
-            self._result_bytes[kind] += step * valid.size
 
     def remove(self, key: Key) -> bool:
         """Remove a publication from memory and disk; return whether it existed."""
@@ -269,7 +270,7 @@ class ValidPublications:
         if not valid.decided:
             self._decided(key, valid)
             valid.decided = True
-            self._decided_usage.change(owner_of(key[0]), valid.size, 1)
+            self._decided_usage.change(_sharer(key, valid), valid.size, 1)
         self.forget(valid.key, version, key)
         valid.version, valid.saved = version, False
         self._holders[valid.key] = key
@@ -444,7 +445,7 @@ class ValidPublications:
         assert sorted(expiring) == list(self._expiring)
         self.index.check({key: attributes_of(valid.payload) for key, valid in self._valid.items()})
         assert len(self._withdrawn) <= WITHDRAWALS_REMEMBERED
-        assert self._usage.by_user == Counter(owner_of(publisher) for publisher, _, _ in self._valid)
+        assert self._usage.by_user == Counter(_sharer(*one) for one in self._valid.items())
         assert self._decided_usage.bytes == sum(valid.size for valid in self._valid.values() if valid.decided)
         assert not any(key in self._withdrawn for key in self._valid)
         named = {key: valid for key, valid in self._valid.items() if valid.key}
@@ -454,15 +455,11 @@ class ValidPublications:
         }
 
 
-def _result_kind(publisher: str) -> str:
-    """Return which quota a publisher's retained publications count against.
-
-    That is "shared rules", "conditions", or "" for a client. Any subscriber can start a shared rule, so shared rules
-    must not use up the capacity for conditions or clients.
-    """
-    if not publisher.startswith(PUBLISHER_PREFIX):
-        return ""
-    return "shared rules" if publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX) else "conditions"
+def _sharer(key: Key, valid: Kept) -> str:
+    """Return whose share a publication takes. The NGSI server names the user for whom it has stored one."""
+    if key[0] == SERVER_CLIENT_ID:
+        return f"{SERVER_CLIENT_ID}/{attributes_of(valid.payload).get(NGSI_USER, '')}"
+    return sharer_of(key[0])
 
 
 def outward(key: Key, valid: Kept, now_ms: int) -> ValidPublication:

@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 from cluster.config import config_from
-from cluster.errors import ConnectionLostError, RejectedError
+from cluster.errors import ConnectionLostError, RefusedError, RejectedError
 from cluster.testing import LocalCluster
 from tests.unit.conversation import conversation
 
@@ -70,3 +70,43 @@ async def test_values_that_grow_beyond_the_limit_leave_the_reserve():
                 await ana.publish({"n": "x" * 1000}, valid_for=60, key=f"ana/1/{number}")
         assert await retain_all(ana) == 0
         assert await retain_all(bob, has_keys=True) == 3
+
+
+@conversation
+async def test_the_bytes_of_durable_sessions():
+    async with LocalCluster(config=config_from({"durable": {"total_bytes": 40_000}}), users=USERS) as cluster:
+        for user in USERS["users"]:
+            async with cluster.connect("/1", user=user, durable=True) as client:
+                await client.subscribe(f'to == "{user}"')
+        async with cluster.connect("/2", user="ana") as client:
+            for user, count in (("ana", 100), ("bob", 3)):
+                await client.publish_many({"to": user, "n": n, "text": "x" * 1000} for n in range(count))
+            await client.publish({"to": "bob", "n": 3})
+        async with cluster.connect("/1", user="bob", durable=True) as client:
+            stream = await client.subscribe('to == "bob"')
+            assert [(await anext(stream)).attributes["n"] for _ in range(4)] == [0, 1, 2, 3]
+
+
+@conversation
+async def test_conditions_and_their_sessions():
+    config = config_from({"folding": {"conditions": 4}, "durable": {"sessions": 5}})
+    users = USERS | {"roles": {"any": {"receive": "all", "define": "all"}}}
+    async with LocalCluster(config=config, users=users) as cluster:
+        for user, count in (("ana", 4), ("bob", 1)):
+            async with cluster.connect("/1", user=user) as client:
+                for number in range(count):
+                    await client.define(f"{user}{number}", "true then when t > 1 per all")
+                with pytest.raises(RefusedError, match=r"folding\.conditions"):
+                    await client.define("more", "true then when t > 1 per all")
+
+
+@conversation
+async def test_a_condition_starts_although_a_user_has_all_durable_sessions():
+    users = USERS | {"roles": {"any": {"receive": "all", "define": "all"}}}
+    async with LocalCluster(config=config_from({"durable": {"sessions": 4}}), users=users) as cluster:
+        for number in range(4):
+            async with cluster.connect(f"/{number}", user="ana", durable=True):
+                pass
+        async with cluster.connect("/1", user="bob") as client:
+            await client.define("hot", "true then when t > 1 per all")
+            assert [one.state for one in await client.conditions()] == ["running"]
