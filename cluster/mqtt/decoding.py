@@ -175,20 +175,26 @@ def _subscribe(body: bytes, version: int) -> SubscribePacket:
         if len(properties.subscription_identifier) > 1:
             raise protocol_error("SUBSCRIBE has more than one subscription identifier")
     requests = []
-    while at < stop:
-        topic_filter, at = fields.read_string(body, at, stop)
+    known: dict[int, tuple[int, bool, bool, int]] = {}
+    while at < stop:  # the fields are read inline, because a packet may have 100,000 topic filters
+        begin = at + 2
+        if begin > stop or (at := begin + (body[at] << 8 | body[at + 1])) >= stop:
+            raise malformed("a packet ends within a field")
+        topic_filter = fields.text_of(body[begin:at])
         if not topic_filter:
             raise malformed("a topic filter is empty")  # [4.7.3-1]
-        options, at = fields.read_byte(body, at, stop)
-        if options & (0xC0 if version == 5 else 0xFC):
-            raise malformed("a subscription has an option that is reserved")  # [3.8.3-5]
-        if options & 0x03 == 0x03 or options & 0x30 == 0x30:
-            raise protocol_error("a subscription has QoS 3, or retain handling 3")
-        if options & 0x04 and topic_filter.startswith("$share/"):
+        options = body[at]
+        at += 1
+        if options not in known:
+            if options & (0xC0 if version == 5 else 0xFC):
+                raise malformed("a subscription has an option that is reserved")  # [3.8.3-5]
+            if options & 0x03 == 0x03 or options & 0x30 == 0x30:
+                raise protocol_error("a subscription has QoS 3, or retain handling 3")
+            known[options] = options & 3, bool(options & 0x04), bool(options & 0x08), options >> 4 & 3
+        qos, no_local, as_published, handling = known[options]
+        if no_local and topic_filter.startswith("$share/"):
             raise protocol_error("a shared subscription can't leave out the client's own publications")  # [3.8.3-4]
-        requests.append(
-            TopicRequest(topic_filter, options & 3, bool(options & 0x04), bool(options & 0x08), options >> 4 & 3)
-        )
+        requests.append(TopicRequest(topic_filter, qos, no_local, as_published, handling))
     if not requests:
         raise protocol_error("SUBSCRIBE has no topic filter")  # [3.8.3-2]
     return SubscribePacket(packet_id, tuple(requests), properties)

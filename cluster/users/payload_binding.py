@@ -44,6 +44,7 @@ _SENML_KEYS: Final = frozenset("n bn bt bu bv bs v vs vb s -6 -5 -4 -3 -2 0 2 3 
 _DESCRIBING_KEYS: Final = _NAMING_KEYS | _SENML_KEYS
 """A list element without any of these keys is neither a named value nor a SenML record."""
 _START_BYTES: Final = 1024
+_LARGE_BYTES: Final = 16 << 10
 _FEW_MEMBERS: Final = 32
 _key = itemgetter(0)
 _ESCAPED_IN_TEXT = re.compile(r"[ ,=\\]|[^\x00-\x7f]")
@@ -66,7 +67,8 @@ def stated_values(payload: bytes, roots: Collection[Root], names: Collection[str
         NotPermittedError: The payload cannot be decoded completely, and may contain one of the names.
     """
     is_skipped = len(payload) > _START_BYTES and not _may_be_json(payload)
-    documents, is_json = _json_documents("" if is_skipped else to_text(payload), names)
+    selected = _selected_json(payload, roots, names) if len(payload) > _LARGE_BYTES else payload
+    documents, is_json = _json_documents("" if is_skipped else to_text(selected), names)
     if not is_json and (encoding := json.detect_encoding(payload)) not in ("utf-8", "utf-8-sig"):
         text = payload.decode(encoding, "replace").strip(PADDING)  # as Python's parser reads it, perhaps as UTF-32
         documents += _json_documents(text, names)[0]
@@ -91,7 +93,8 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
         document = tuple(chain.from_iterable(parts))
     for node in _nodes_on_paths(document, roots):
         if type(node) is list:
-            described = list(_with_any_key(_objects_in(node), _DESCRIBING_KEYS))
+            is_plain = _DESCRIBING_KEYS.isdisjoint(map(_key, _all_members(node)))  # much faster than testing each
+            described = [] if is_plain else list(_with_any_key(_objects_in(node), _DESCRIBING_KEYS))
             if records := described and list(islice(_with_any_key(described, _SENML_KEYS), VALUES_MAX + 1)):
                 try:
                     add_stated(stated, resolve_pack(list(map(_last_members, records))), (), names)
@@ -105,6 +108,19 @@ def add_stated(stated: Stated, document: Any, roots: Collection[Root], names: Co
         for name in names if members else ():
             for value in _values_of(members, name):
                 stated.setdefault(name, []).append(value)
+
+
+def _selected_json(payload: bytes, roots: Collection[Root], names: Collection[str]) -> bytes:
+    """Return a JSON object with only the members that may hold one of the names, and any other payload as it is.
+
+    The strict parser skips a value without building it, but keeps only the last of duplicate keys. The payload
+    therefore stays whole if one of those keys occurs twice, or could be spelled with an escape.
+    """
+    keys = _keys_of(names).union(root[0] for root in roots if root)
+    if b"\\" in payload or any(payload.count(_encode(key)) > 1 for key in keys):
+        return payload
+    members = _members(payload)
+    return payload if members is None else _encode({key: members[key] for key in sorted(keys) if key in members})
 
 
 def _may_be_json(payload: bytes) -> bool:
@@ -194,6 +210,12 @@ def _objects_in(elements: list[Any]) -> list[Any]:
     return [one for one in elements if one and (type(one) is tuple or type(one) is dict)]
 
 
+def _all_members(elements: list[Any]) -> Iterator[tuple[Any, Any]]:
+    """Return the members of all objects among the elements."""
+    is_json = set(map(type, elements)) == {tuple}
+    return chain.from_iterable(elements if is_json else map(_members_of, _objects_in(elements)))
+
+
 def _with_any_key(objects: Iterable[Any], keys: frozenset[str]) -> Iterator[Any]:
     return (one for one in objects if not keys.isdisjoint(map(_key, one) if type(one) is tuple else map(key_name, one)))
 
@@ -209,8 +231,12 @@ def _members_of_list(elements: list[Any], objects: list[Any], names: Iterable[st
 
 def _selected(members: Iterable[tuple[Any, Any]], names: Collection[str]) -> tuple[tuple[Any, Any], ...]:
     """Return the members that may hold one of the names, so that the others are not visited again for each name."""
-    keys = {*names, SENSOR_COMMUNITY_LIST, *(name[:dot] for name in names for dot in _dots(name))}
+    keys = _keys_of(names)
     return tuple([one for one in members if one[0] in keys])
+
+
+def _keys_of(names: Collection[str]) -> set[str]:
+    return {*names, SENSOR_COMMUNITY_LIST, *(name[:dot] for name in names for dot in _dots(name))}
 
 
 def _dots(name: str) -> list[int]:
@@ -223,9 +249,8 @@ def _nodes_on_paths(node: Any, roots: Collection[Root]) -> Iterator[Any]:
     A list on such a path is treated as a batch. The members of all its elements are searched as one object.
     """
     yield node
-    if type(node) is list and (objects := _objects_in(node)):
-        members = [one if type(one) is tuple else _members_of(one) for one in objects]
-        yield from _nodes_on_paths(tuple(chain.from_iterable(members)), roots)
+    if type(node) is list and (members := tuple(_all_members(node))):
+        yield from _nodes_on_paths(members, roots)
     for first, *rest in filter(None, roots):
         children = [child(node, first)] if type(node) is list else [v for key, v in _members_of(node) if key == first]
         for inner in children:

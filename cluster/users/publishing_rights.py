@@ -40,7 +40,7 @@ from cluster.payloads.rules import AUTO, TopicMeaning
 from cluster.payloads.sparkplug import is_sparkplug_topic
 from cluster.payloads.text import short_text
 from cluster.users.payload_binding import Stated, add_stated, stated_values, with_values
-from cluster.wire.content import Content, content_attributes, take_content
+from cluster.wire.content import CONTENT, Content, content_attributes, take_content
 from cluster.wire.reserved import CARRIED, INTERNAL, REMOVED
 from cluster.wire.results import HIDDEN
 from cluster.wire.split import is_reading_payload, is_split, readings_in, split_message
@@ -99,16 +99,19 @@ class PublishingRights:
         if not self._form:
             raise NotPermittedError("permission: this user publishes nothing")
         try:
-            own, values = _decode_raw(publication), decode_values(publication)
+            values = decode_values(publication)
         except MALFORMED as error:
             raise NotPermittedError(f"malformed: {error}") from error
         if is_mqtt and is_split(publication):
             return self._bound_split(values, payloads)
-        if not self.reserved.isdisjoint(own):
+        if not self.reserved.isdisjoint(values):
             self._remove_reserved(values, payloads)
-            own = {name: one for name, one in own.items() if name in values}
+            publication = _encode({name: one for name, one in _decode_raw(publication).items() if name in values})
+        elif not _has_count(publication, len(values)):  # it may have a name twice
+            publication = _encode(_decode_raw(publication))
         if self.is_unrestricted:
-            return _encode(own)
+            return publication
+        has_content = CONTENT in values
         is_derived = is_mqtt or self._carries
         content = take_content(values) if is_derived or is_topic(values.get(_TOPIC)) else None
         # An uplink or the HTTP API sends a split message's readings singly, and their rule cannot read them again.
@@ -120,7 +123,7 @@ class PublishingRights:
         )
         if content is not None and not is_derived and not is_reading:  # the attributes could contradict the payload
             [values] = self._read_again(str(values[_TOPIC]), content, payloads, 1)
-        names = own if content is None else values
+        names = _decode_raw(publication) if has_content and content is None else values
         if not is_mqtt and HIDDEN in "".join(names) and any(name.startswith(HIDDEN) for name in names):
             raise NotPermittedError("permission: names that begin with a null character are reserved for the broker")
         if content is not None:
@@ -129,7 +132,7 @@ class PublishingRights:
         values |= self._set
         self._check(values)
         self._check_topic(values, payloads)
-        return _encode(own | self._packed)
+        return _encode(_decode_raw(publication) | self._packed) if self._packed else publication
 
     def _takes_readings(self, meaning: TopicMeaning) -> bool:
         """Return whether a reading's JSON stands for itself. A gateway may split a topic that this cluster does not."""
@@ -354,6 +357,13 @@ class PublishingRights:
             return own and normal_matches(self._form, decode_values(publication))
         except MALFORMED:
             return False
+
+
+def _has_count(publication: bytes, count: int) -> bool:
+    """Return whether a MessagePack map starts with the shortest header for this number of members."""
+    if count < 16:
+        return publication[0] == 0x80 | count
+    return publication[0] == 0xDE and publication[1] << 8 | publication[2] == count
 
 
 def _unread(stated: Stated, readings: list[dict[str, Any]]) -> Stated:

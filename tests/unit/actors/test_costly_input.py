@@ -7,10 +7,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from actors.listener import client_socket, mqtt_socket
+from actors.listener import client_socket
 from actors.listener.mqtt_socket import READ_BYTES, MqttSocket, WebRules
 from actors.web import bodies
 from actors.web.api.forms import HttpError
+from cluster import turns
 from cluster.client.core.attributes import AttributePacker
 from cluster.errors import RejectedError
 from cluster.mqtt.packets import PacketType, Properties
@@ -82,13 +83,26 @@ async def test_an_mqtt_socket_rests_after_its_turn_and_keeps_a_pause(is_paused, 
     transport = Mock(is_closing=lambda: False)
     client = MqttSocket(Mock(read_buffer=memoryview(bytes(client_socket.READ_BYTES))), WebRules((), 1))
     client.connection_made(transport)
-    monkeypatch.setattr(mqtt_socket, "TURN_S", 3600)
+    monkeypatch.setattr(turns, "TURN_S", 3600)
     client.buffer_updated(len(client.get_buffer(-1)))
     assert not transport.pause_reading.called
-    monkeypatch.setattr(mqtt_socket, "TURN_S", 0)
+    await asyncio.sleep(0)
+    monkeypatch.setattr(turns, "TURN_S", -1)
     client.buffer_updated(READ_BYTES)
     assert transport.pause_reading.called
     if is_paused:
         client.pause()
     await asyncio.sleep(0)
     assert transport.resume_reading.called != is_paused
+
+
+@pytest.mark.parametrize(
+    ("members", "values"),
+    [('"a":1,"r":{"a":2,"a":3}', [1, 2, 3]), ('"a":1,"a":2', [1, 2]), ('"a":1,"\\u0061":2', [1, 2]), ('"a":1', [1])],
+)
+def test_a_large_object_is_parsed_only_where_a_name_can_be(members, values, monkeypatch):
+    parse = Mock(wraps=payload_binding._parse_leniently)
+    monkeypatch.setattr(payload_binding, "_parse_leniently", parse)
+    payload = f'{{{members},"wave":{[1] * 10_000}}}'.encode()
+    assert payload_binding.stated_values(payload, [("r",)], ["a"], []) == {"a": values}
+    assert ("wave" in parse.call_args.args[0]) == (len(values) > 1)
