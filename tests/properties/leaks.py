@@ -1,11 +1,22 @@
 """Sends marked readings into a site by every way in, and searches the bytes of every way out for the marks.
 
-    acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link, a gateway
-             -> site -> bolt:  SDK, MQTT, HTTP, NGSI, a sink, a link      must lack everything of acme's
-                     -> city:  the uplink, a link with privacy rules      must lack the private values
+    acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link, a gateway,
+           MQTT over WebSocket*, Sparkplug*, a link from an MQTT broker*, the uplink's `down`*
+      -> site -> bolt:  SDK, replay of the output, MQTT, $SYS, HTTP, NGSI, a webhook, a link, MQTT over WebSocket*,
+                        httpCustom*, a chat sink*, a link to an MQTT broker*, a gateway's `down`*, the web page*
+                        must lack everything of acme's
+              -> city:  the uplink, links with privacy rules to a cluster and to an MQTT broker*
+                        must lack the private values
+
+The ways with a star are left out of a `quick` run. The web page includes its feed, map, alarms and history.
 
 A seed chooses the roles, the privacy rules, the payload rules, what is retained, and the order. Every message has a
 tag, which must reach the city unless the rules withhold the message, so that a site which sends nothing fails too.
+
+The console, the status, the metrics, the logs, the dead letters and the output's files are only the operator's. They
+show all tenants' data by design, and no user's login opens them: they need the console's key, the machine's own files
+or the metrics port. The run checks that the console refuses bolt. The sinks for PostgreSQL, Kafka and Apprise receive
+through the same session as the webhook, so they cannot write more than it has received.
 """
 
 from __future__ import annotations
@@ -38,7 +49,8 @@ from cluster.client.address import parse_url
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.errors import KittiwakeError
 from cluster.links.directions import LinkOptions
-from cluster.mqtt.packets import Will
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import ConnectPacket, PublishPacket, SubscribePacket, TopicRequest, Will
 from cluster.uplink import destination
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import BrokerSettings, DownSettings, OutboxSettings
@@ -49,6 +61,7 @@ from tests.unit.actors.edge.test_site import edge, write
 from tests.unit.actors.sinks.harness import Receiver, running
 from tests.unit.links.test_mqtt import publish
 from tests.unit.mqtt.device import Device
+from tests.unit.payloads.samples import metric, sparkplug
 from tests.waiting import PATIENCE_S, until
 from tests.web.browser import served
 
@@ -116,6 +129,12 @@ def encodings(mark):
         yield from (b64encode(plain[at:][: (len(plain) - at) // 3 * 3]) for at in range(3))
 
 
+def on_map(station, lat, lon, value):
+    """Return a reading that the web page shows. `never` keeps it from the city, which may not learn these values."""
+    reading = {"station": station, "lat": lat, "lon": lon, "quantity": "t", "t": value, "patient": 7}
+    return reading | {"time": int(datetime.now(UTC).timestamp())}
+
+
 def payload_rules(rng):
     copies = {"name": "who", "station": "who", "watts": "power", "lat": "latitude", "lon": "longitude"}
     rules = [
@@ -143,12 +162,12 @@ def privacy_rules(rng):
 class World:
     """One seed's site, with the bytes that each way out has carried in `received`, by receiver and way."""
 
-    def __init__(self, folder, seed, stack):
+    def __init__(self, folder, seed, stack, quick):
         self.folder, self.rng, self.stack, self.enter = folder, random.Random(seed), stack, stack.enter_async_context
         self.received = defaultdict(bytearray)
         self.expected = defaultdict(list)
         """The tags that must reach the city, by way in."""
-        self.seed, self.count = seed, 0
+        self.seed, self.count, self.quick = seed, 0, quick
 
     def account(self, user, url):
         (path := self.folder / f"{user}.secret").write_text(f"{user}-secret")
@@ -201,9 +220,13 @@ class World:
             conditions=self.conditions,
             mqtt=self.mqtt | {"port": 0},
             metrics={"enabled": False},
-            web={"api": True},
+            down={"filters": [] if self.quick else ['topic starts_with "down/"']},
+            web={"api": True, "quantities": ["t"]},
             output={"path": "output", "all": True, "payloads": True},
-            sinks={"bolt": sink | {"webhook": webhook}},
+            sinks={
+                "bolt": sink | {"webhook": webhook},
+                "chat": sink | {"webhook": {"url": f"{self.hook.url}/chat", "format": "slack"}},
+            },
         )
         self.began, site = datetime.now(UTC), await enter(edge(path))
         async with asyncio.timeout(PATIENCE_S):
@@ -216,17 +239,25 @@ class World:
         payloads = rng.choice([None, payload_reader(site.config)])
         source = self.account("root", site.url)
         await self._link("city", source, self.city, rules=folder / "rules.yaml", payloads=payloads)
+        if not self.quick:
+            there = await self._foreign(("city", "mqtt link"))
+            await self._link("city-mqtt", source, there, rules=folder / "rules.yaml", payloads=payloads)
+
+    async def _foreign(self, key):
+        """Start a broker that a link knows only by MQTT, and record what is sent to it."""
+        broker = await self.enter(edge_broker(self.folder / "-".join(key)))
+        return BrokerSettings(f"mqtt://127.0.0.1:{await self.tap(key, broker.mqtt_port, is_request=True)}")
 
     def _notified(self, request):
         if (way := request.target.rpartition("/")[2]) != "root":
             self.received["bolt", way] += repr(request.headers).encode() + request.body
         return 200
 
-    async def _link(self, name, source, there, **settings):
+    async def _link(self, name, source, there, topics=(), **settings):
         """Link to an account, or through a tap to a broker."""
         if type(there) is not BrokerSettings:
             there = BrokerSettings(await self.tapped_url((name, "link"), there, is_request=True))
-        options = LinkOptions(sends_all=True)
+        options = LinkOptions(topics=topics, sends_all=not topics)
         given = LinkSettings(source, there, options, name=name, directory=self.folder / f"link-{name}", **settings)
         await (await self.enter(running_link(given, print))).subscribed()
 
@@ -240,6 +271,66 @@ class World:
         port = await self.tap(("bolt", way), self.site.mqtt_port)
         device = await Device().connect(port, way, username="bolt", password=b"bolt-secret")
         await device.subscribe("#", "$SYS/#", "$kittiwake/clients/#")
+
+    async def _web_socket(self, user, *packets):
+        """Log in by MQTT over WebSocket, send the packets, and return the open socket."""
+        url = f"http://127.0.0.1:{self.site.mqtt_port}/mqtt"
+        socket = await self.enter(self.ngsi.session.ws_connect(url, protocols=["mqtt"], max_msg_size=0))
+        hello = ConnectPacket(version=5, client_id="browser", username=user, password=f"{user}-secret".encode())
+        for packet in (hello, *packets):
+            await socket.send_bytes(encode(packet, 5))
+            await socket.receive_bytes(timeout=PATIENCE_S)
+        return socket
+
+    def _record(self, way, socket):
+        record = self.received["bolt", way]
+
+        async def read():
+            async for message in socket:
+                record.extend(message.data if type(message.data) is bytes else str(message.data).encode())
+
+        self.stack.callback(asyncio.create_task(read()).cancel)
+
+    async def _gateway(self, name, broker, upstream, down=()):
+        gateway = running_gateway(
+            name=name,
+            directory=self.folder / name,
+            upstream=upstream,
+            outbox=OutboxSettings(send="all"),
+            down=DownSettings(down),
+            prefix="",
+            home=Dialer.to(BrokerSettings(broker.url)),
+            privacy=NoPrivacyRules(),
+        )
+        await (await self.enter(gateway)).up.subscribed()
+
+    async def _listen_further(self):
+        self._record("web socket", await self._web_socket("bolt", SubscribePacket(1, (TopicRequest("#"),))))
+        macros = "${id} ${type} ${name} ${cargo} ${power} ${a}"
+        custom = {"url": f"{self.hook.url}/custom", "headers": {"X-Values": macros}, "payload": macros}
+        await self.ngsi.subscribe("", headers=login("bolt"), notification={"httpCustom": custom})
+        await self.enter(running(self.site, "chat"))
+        await self._link("bolt-mqtt", self.account("bolt", self.site.url), await self._foreign(("bolt", "mqtt link")))
+        upstream = self.account("bolt", await self.tapped_url(("bolt", "down"), self.site))
+        await self._gateway("barn", await self.enter(edge_broker(self.folder / "barn")), upstream, ("true",))
+        self.page = await self.enter(aiohttp.ClientSession(self.api.url, cookie_jar=aiohttp.CookieJar(unsafe=True)))
+        assert (await self.page.post("/login", json={"user": "bolt", "password": "bolt-secret"})).status == 200
+        feed = await self.enter(self.page.ws_connect("/live"))
+        await feed.send_json({"ask": 1, "quantity": "t"})
+        self._record("map", feed)
+
+    async def _ask_page(self):
+        paths = ["about", "conditions", "coverage?quantity=t", "alarms?quantity=t&limit=1&hours=0"]
+        for station in (NAME, "TheEnd"):
+            paths += [f"track?station={station}"]
+            paths += [f"{one}?station={station}&quantity=t" for one in ("history", "history.csv")]
+        for path in paths:
+            response = await self.page.get(f"/{path}")
+            assert response.status == 200, (path, await response.text())
+            asked = NAME.encode() if NAME in path else b""  # a response may repeat the station of its request
+            self.received["bolt", "page"] += (await response.read()).replace(asked, b"")
+        for name in ("status", "overview", "clients", "payloads", "find", "why", "listen"):
+            assert (await self.page.post(f"/cluster/{name}", json={}, headers=login("bolt"))).status in (401, 403)
 
     async def _get(self, way, url, **parameters):
         """Record a response, whatever its status, while it lasts."""
@@ -275,6 +366,8 @@ class World:
         await self.enter(running(self.site, "bolt"))
         own = await self.enter(edge_broker(self.folder / "bolt"))
         await self._link("bolt", self.account("bolt", self.site.url), own)
+        if not self.quick:
+            await self._listen_further()
 
     async def ask(self):
         """Use the ways out that report the past or a state, and provoke errors about acme's data."""
@@ -316,6 +409,8 @@ class World:
     async def send(self):
         ways = [self._by_sdk, self._by_mqtt, self._by_wills, self._by_http, self._by_ngsi]
         ways += [self._by_link, self._by_gateway]
+        if not self.quick:
+            ways += [self._by_web_socket, self._by_sparkplug, self._by_mqtt_link, self._by_down, self._for_map]
         self.root = await self.enter(self.api.connect("root"))
         await self.root.subscribe("true")
         for way in self.rng.sample(ways, len(ways)):
@@ -370,18 +465,43 @@ class World:
 
     async def _by_gateway(self):
         shed = await self.enter(edge_broker(self.folder / "shed", mqtt=self.mqtt))
-        gateway = running_gateway(
-            name="shed",
-            directory=self.folder / "shed",
-            upstream=self.account("acme", self.site.url),
-            outbox=OutboxSettings(send="all"),
-            down=DownSettings(()),
-            prefix="",
-            home=Dialer.to(BrokerSettings(shed.url)),
-            privacy=NoPrivacyRules(),
-        )
-        await (await self.enter(gateway)).up.subscribed()
+        await self._gateway("shed", shed, self.account("acme", self.site.url))
         await self._publish_all("gateway", shed.mqtt_port)
+
+    async def _by_web_socket(self):
+        messages = enumerate(self.messages("web socket"), 1)
+        packets = [PublishPacket(topic, payload, 1, retain, packet_id=n) for n, (topic, payload, retain) in messages]
+        await (await self._web_socket("acme", *packets)).close()
+
+    async def _by_sparkplug(self):
+        device = await Device().connect(self.site.mqtt_port, f"{TAG}-node", username="acme", password=b"acme-secret")
+        node, values = self.tag("sparkplug"), list(enumerate(OWN.items()))
+        types = {int: (3, "int"), str: (12, "string"), float: (10, "double")}
+        for kind in ("NBIRTH", "NDATA"):  # the second has only aliases
+            metrics = []
+            for alias, (name, value) in values:
+                datatype, field = types[type(value)]
+                declared = {"name": name, "datatype": datatype} if kind == "NBIRTH" else {}
+                metrics.append(metric(alias=alias, **declared, **{field: value}))
+            await publish(device, f"spBv1.0/plant/{kind}/{node}", sparkplug(*metrics))
+
+    async def _by_mqtt_link(self):
+        broker = await self.enter(edge_broker(self.folder / "foreign"))
+        source, there = BrokerSettings(f"mqtt://127.0.0.1:{broker.mqtt_port}"), self.account("acme", self.site.url)
+        await self._link("foreign", source, there, ["#"], payloads=payload_reader(self.site.config))
+        await self._publish_all("mqtt link", broker.mqtt_port)
+
+    async def _by_down(self):
+        """Send acme a command from the city. It has only a tag, because the city must not know a private value."""
+        arrivals = await self.root.subscribe('topic starts_with "down/"')
+        device = await Device().connect(self.city.mqtt_port, "city")
+        await publish(device, f"down/{TAG}", b'{"customer": "acme", "t": 35}', True)
+        async with asyncio.timeout(PATIENCE_S):
+            await anext(arrivals)
+
+    async def _for_map(self):
+        async with self.api.connect("acme") as client:
+            await client.publish(on_map(NAME, LAT, LON, POWER) | {"customer": "acme"})
 
     # The check ------------------------------------------------------------------------------------------------------
 
@@ -399,7 +519,7 @@ class World:
     async def drain(self):
         """Wait until every way out has carried everything that it is going to carry."""
         for way, tags in self.expected.items():
-            links = [] if way in ("ngsi", "link") else [("city", "link")]  # see docs/reference/links.md
+            links = [] if way in ("ngsi", "link", "mqtt link") else [("city", "link")]  # see docs/reference/links.md
             await self.arrived([("city", "uplink"), *links], [(tag, way, kind) for tag, kind in tags])
         results = await self.root.subscribe("exists condition")
         last = dict.fromkeys(("t", "value", "watts", "latitude"), HIGHEST) | {"topic": "last", "station": "last"}
@@ -415,7 +535,12 @@ class World:
         await self.root.publish({"customer": "bolt", "topic": "TheEnd", "t": 35})
         asked = ("errors", "latest", "ngsi queries")
         keys = {*self.received, ("bolt", "sink"), ("bolt", "ngsi")}
+        if not self.quick:
+            await self.root.publish(on_map("TheEnd", 40.5, -3.5, 35) | {"customer": "bolt"})
+            keys |= {("bolt", "custom"), ("bolt", "chat")}
         await self.arrived([key for key in keys if key[1] not in asked], [("TheEnd",)])
+        if not self.quick:
+            await self._ask_page()
 
     def check(self):
         for (receiver, way), data in self.received.items():
@@ -424,12 +549,12 @@ class World:
                     raise Leak(f"{receiver} has received {mark} by {way}: {bytes(data[max(at - 300, 0) : at + 200])}")
 
 
-async def run(folder, seed):
+async def run(folder, seed, *, quick=False):
     """Run one seed. Raises Leak, or another AssertionError if data that may leave have not arrived."""
     with patch.object(destination, "Compressor", lambda: None):  # so that the bytes can be searched
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(Device.close_all)
-            world = World(folder, seed, stack)
+            world = World(folder, seed, stack, quick)
             await world.start()
             await world.listen()
             await world.send()

@@ -33,7 +33,7 @@ QUICK = "a list of names and values"
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=slow) for seed in range(1, 6))])
 def test_nothing_leaks(tmp_path, seed):
-    asyncio.run(run(tmp_path, seed))
+    asyncio.run(run(tmp_path, seed, quick=not seed))
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name == QUICK else slow) for name in MUTANTS])
@@ -41,4 +41,4 @@ def test_a_leak_is_found(tmp_path, monkeypatch, name):
     for change in MUTANTS[name]:
         monkeypatch.setattr(*change)
     with pytest.raises(Leak):
-        asyncio.run(run(tmp_path, 0))
+        asyncio.run(run(tmp_path, 0, quick=True))
