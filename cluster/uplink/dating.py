@@ -18,6 +18,10 @@ STEP_US = 1_000_000
 """Clocks that differ by less than this count as equal."""
 PLAUSIBLE_US = 1_700_000_000_000_000
 """A clock before this time, in 2023, has never been set."""
+UNSEEN_US = 3_600_000_000
+"""How long a boot is assumed to have possibly run after its last recorded uptime."""
+BOOTS_KEPT = 8
+"""The number of earlier boots that are kept for readings that have not reached the outbox yet."""
 UNKNOWN_ERROR_S = 365 * 86_400
 """The error that is stated if nothing limits how early a reading was measured."""
 
@@ -101,10 +105,19 @@ class Dating:
         uptime_us, former = wall_us - self._boot.own_offset_us, self.times.former
         if former is None or self.times.since_us - STEP_US <= uptime_us <= self._boot.uptime_us + 2 * STEP_US:
             return self.number, uptime_us
-        number, uptime_us = former[0], wall_us - former[1]
-        if number != self.number and uptime_us > self.times.boots[number].uptime_us:
-            self.times.boots[number].uptime_us = uptime_us
+        # A reading can wait in the local broker through several short boots, so the former clock is not the only one.
+        boots = self.times.boots
+        earlier = [(number, boots[number].own_offset_us) for number in reversed(boots) if number < self.number]
+        moments = [(number, wall_us - offset_us) for number, offset_us in (former, *earlier)]
+        number, uptime_us = min(moments, key=self._implausibility_us)
+        if number != self.number and uptime_us > boots[number].uptime_us:
+            boots[number].uptime_us = uptime_us
         return number, uptime_us
+
+    def _implausibility_us(self, moment: tuple[int, int]) -> int:
+        """Return how far a moment, given as boot number and uptime, is outside the time for which that boot ran."""
+        number, uptime_us = moment
+        return max(-uptime_us - STEP_US, uptime_us - self.times.boots[number].uptime_us - UNSEEN_US, 0)
 
     def date(self, number: int, uptime_us: int) -> tuple[int, int]:
         """Return the Unix time of a moment, and by how many seconds it may be wrong."""
@@ -125,7 +138,7 @@ class Dating:
 
     def discard_before(self, number: int) -> None:
         """Delete the boots that no reading needs, given the earliest boot of any reading."""
-        for old in [one for one in self.times.boots if one < min(number, self.number - 1) - 1]:
+        for old in [one for one in self.times.boots if one < min(number - 1, self.number - BOOTS_KEPT)]:
             del self.times.boots[old]
 
     def _place_unknown(self, start_us: int) -> None:

@@ -30,6 +30,23 @@ def test_readings_from_before_a_jump_of_the_clock_get_their_true_times():
     assert [dating.date(*one)[0] - TRUE for one in (stored, queued, fresh)] == [50 * S, 100 * S, 101 * S]
 
 
+def test_a_reading_that_waited_through_two_boots_gets_its_true_time():
+    times = Times()
+    boot(times, "a", TRUE + 7200 * S, true_start_us=TRUE)
+    boot(times, "b", TRUE - 86_400 * S, true_start_us=TRUE + 200 * S)
+    dating, _ = boot(times, "c", 0, true_start_us=TRUE + 400 * S)
+    moments = dating.locate(TRUE + 7300 * S), dating.locate(TRUE - 86_300 * S)
+    assert [dating.date(*one) for one in moments] == [(TRUE + 100 * S, 0), (TRUE + 300 * S, 0)]
+
+
+def test_a_reading_belongs_to_the_last_boot_if_all_boots_start_in_1970():
+    times = Times()
+    boot(times, "a", 0, runs_s=1000, true_start_us=TRUE)
+    boot(times, "b", 0, true_start_us=TRUE + 2000 * S)
+    dating, _ = boot(times, "c", 0, runs_s=60, true_start_us=TRUE + 3000 * S)
+    assert dating.date(*dating.locate(105 * S)) == (TRUE + 2105 * S, 0)
+
+
 @pytest.mark.parametrize("own_start_us", [0, TRUE + 100 * S, TRUE + 400 * S, TRUE * 2])
 def test_boots_without_contact_are_placed_in_order_within_their_stated_error(own_start_us):
     times = Times()
