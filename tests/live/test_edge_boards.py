@@ -61,6 +61,8 @@ async def watch(directory, server, port, refusing):
                     yield where
 
     async def publish(device):
+        # A rule holds a key only while its alarm is active, and a scrape can miss all the short alarms of truck "a".
+        await device.publish("trucks", '{"truck": "b", "temp": 9}', qos=1)
         while True:
             for payload in ('{"truck": "a", "temp": 9}', '{"truck": "a", "temp": 1}', '{"temp": 5}', b"\xff\xfe"):
                 await device.publish("trucks", payload, qos=1)

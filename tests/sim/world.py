@@ -259,7 +259,8 @@ class World:
     def _content(self) -> bool:
         """Reconnect every client and consume its notifications; return whether all clients are idle."""
         content = self.programs.settle() and self.scaling.at_rest and (self.permits is None or self.permits.at_rest)
-        content = self.listeners.settle() and content
+        # A program that moves after the healing pauses a lane for a short time.
+        content = self.listeners.settle() and content and not self._stopped
         # A context change requests valid publications, and retries after a second if a recovery lost the request.
         content = content and not (self.plan.walking and self._gauge("connection_point", "valid_questions"))
         for client in self.clients:
