@@ -66,8 +66,8 @@ def deliver_messages(runs: list[Run], merged: Joined, tokens: range) -> list[tup
     matched, parts = merged
     matched_runs = runs if len(matched) == len(runs) else list(map(runs.__getitem__, matched))
     names = [(run.publisher, run.instance, run.time_us, token) for run, token in zip(matched_runs, tokens, strict=True)]
-    # Do not delay the acknowledgement of a lone run: its publisher may be waiting for it to send the next.
-    can_wait = len(runs) > 1 and all(map(_can_wait, matched_runs))
+    # Do not delay the acknowledgement of a lone reading: its publisher may be waiting for it to send the next.
+    can_wait = (len(runs) > 1 or runs[0].count > 1) and all(map(_can_wait, matched_runs))
     if len(parts) == 1:
         return [(parts[0].slot, Deliver(names, *parts[0].columns, can_wait))]
     name_of = dict(zip(matched, names, strict=True)).__getitem__

@@ -82,6 +82,9 @@ def _located(runs: list[Run], places: list[int]) -> tuple[dict[int, int], bytes,
     if sum(map(_count, runs)) == len(runs):
         sequences = [runs[place].first_sequence for place in places]
         return dict.fromkeys(places, 1), pack(UINT32, range(len(places))), pack(UINT64, sequences)
+    if len(runs) == 1:
+        sequence = pack(UINT64, map(runs[0].first_sequence.__add__, places))
+        return {0: len(places)} if places else {}, bytes(4 * len(places)), sequence
     firsts = list(accumulate(map(_count, runs), initial=0))
     matched: dict[int, int] = {}
     run: list[int] = []

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.wire.content import CONTINUED, Content, content_attributes, payload_attributes, take_content
+from cluster.wire.content import CONTENT, CONTINUED, Content, content_attributes, payload_attributes, take_content
 
 READINGS: Final = ""
 """The attribute that holds the readings. A line is empty if its reading is withheld."""
@@ -36,6 +36,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _to_json = msgspec.json.Encoder().encode
 _from_json = msgspec.json.Decoder(dict[str, Any]).decode
+_from_json_lines = msgspec.json.Decoder(dict[str, Any]).decode_lines
 
 
 def reading_payload(reading: Mapping[str, Any]) -> bytes:
@@ -88,7 +89,7 @@ def readings_in(attributes: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     """Return the attributes of each reading of a decoded split message. Any other publication is one reading."""
     if READINGS not in attributes:
         return [attributes]
-    return [{**_from_json(line), _TOPIC: attributes[_TOPIC]} for line in attributes[READINGS].split("\n") if line]
+    return [{**values, _TOPIC: attributes[_TOPIC]} for values in _from_json_lines(attributes[READINGS])]
 
 
 def parts_of(attributes: Mapping[str, Any]) -> tuple[Content, list[str]]:
@@ -107,12 +108,15 @@ def publications_of(message: bytes, string_bytes: int) -> list[bytes]:
     """Encode each reading of a split message as a publication."""
     attributes = _decode(message)
     (original, lines), topic = parts_of(attributes), attributes[_TOPIC]
-    payloads = [line.encode() for line in lines]
-    if original.has_properties:
-        carried = [content_attributes(reading_content(original, one), string_bytes) for one in payloads]
-    else:
-        carried = [payload_attributes(one, original.qos, original.retain, string_bytes) for one in payloads]
-    return [_encode({**own, **_from_json(one), _TOPIC: topic}) for own, one in zip(carried, payloads, strict=True)]
+    readings = zip(lines, _from_json_lines(attributes[READINGS]), strict=True)
+    if not original.has_properties and 4 * (2 + max(map(len, lines))) <= string_bytes:
+        # Each content fits into one attribute, and all have the same header.
+        head = payload_attributes(b"", original.qos, original.retain, string_bytes)[CONTENT]
+        return [_encode({CONTENT: head + line, **values, _TOPIC: topic}) for line, values in readings]
+    return [
+        _encode({**content_attributes(reading_content(original, line.encode()), string_bytes), **values, _TOPIC: topic})
+        for line, values in readings
+    ]
 
 
 def narrowed(message: bytes, admits: Callable[[bytes], bool]) -> bytes:

@@ -53,34 +53,45 @@ class SplitMessages:
         places = [self._places.get(name[:2], {}) for name in chunk.runs]
         if not any(places):
             return chunk
+        first, last = (int.from_bytes(one, "little") for one in (chunk.sequence[:8], chunk.sequence[-8:]))
+        if len(places) == 1 and (place := places[0].get(first)) is not None and place == places[0].get(last):
+            # The usual case, a single message, needs no work for each reading.
+            whole = self._original(session, place, chunk.numbers)
+            return chunk if whole is None else _chunk_of(chunk, [(0, last, *whole)])
         hits = cut(chunk.numbers, [4 * count for count in unpack(UINT32, chunk.matches)])
         payloads = cut(chunk.payload, unpack(UINT32, chunk.lengths))
         given = zip(unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence), hits, payloads, strict=True)
         rows: list[_Row] = []
         for place, group in groupby(given, lambda row: places[row[0]].get(row[1])):
             readings = list(group)
-            rows += readings if place is None else self._rows_of(session, place, readings)
-        runs, sequences, numbers, publications = zip(*rows, strict=True)
-        return Chunk(
-            chunk.runs,
-            pack(UINT32, runs),
-            pack(UINT64, sequences),
-            pack(UINT32, map(len, publications)),
-            pack(UINT32, [len(one) // 4 for one in numbers]),
-            b"".join(numbers),
-            b"".join(publications),
-        )
+            whole = None if place is None else self._original(session, place, b"".join([row[2] for row in readings]))
+            # Not the message's last sequence number: a migrating session is deduplicated by those that have matched.
+            rows += readings if whole is None else [(*readings[-1][:2], *whole)]
+        return _chunk_of(chunk, rows)
 
-    def _rows_of(self, session: Session, place: int, readings: list[_Row]) -> list[_Row]:
+    def _original(self, session: Session, place: int, matched: bytes) -> tuple[bytes, bytes] | None:
+        """Return the subscription numbers and publication that replace a message's readings, or None to keep them."""
         run, key = self._runs[place], (place, session.permission.receives)
         if key not in self._permitted:
             self._permitted[key] = session.permission.admits(run.split)
-        hits = unpack(UINT32, b"".join([row[2] for row in readings]))
+        hits = unpack(UINT32, matched)
         numbers = sorted(set(hits))
         if not self._permitted[key] or any(_is_divided(session, one, hits, run) for one in numbers):
-            return readings
-        # Not the message's last sequence number: a migrating session is deduplicated by those that have matched.
-        return [(*readings[-1][:2], pack(UINT32, numbers), run.split)]
+            return None
+        return pack(UINT32, numbers), run.split
+
+
+def _chunk_of(former: Chunk, rows: list[_Row]) -> Chunk:
+    runs, sequences, numbers, publications = zip(*rows, strict=True)
+    return Chunk(
+        former.runs,
+        pack(UINT32, runs),
+        pack(UINT64, sequences),
+        pack(UINT32, map(len, publications)),
+        pack(UINT32, [len(one) // 4 for one in numbers]),
+        b"".join(numbers),
+        b"".join(publications),
+    )
 
 
 def _is_divided(session: Session, number: int, hits: list[int], run: Run) -> bool:

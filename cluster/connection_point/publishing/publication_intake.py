@@ -158,9 +158,9 @@ class PublicationIntake:
         can_wait = is_single_reading = False
         if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
-        elif publications.is_mqtt and count == 1 and not publications.unacknowledged:
+        elif publications.is_mqtt and credited == first and not publications.unacknowledged:
             has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
-            can_wait, is_single_reading = has_bytes and last < publications.credit_upto, True
+            can_wait, is_single_reading = has_bytes and last < publications.credit_upto, not split
         # A client never resends more publications than its window holds.
         oldest, settled = credited - self._flow.publish_window, publications.settled
         run = Run(
