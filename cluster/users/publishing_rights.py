@@ -107,7 +107,7 @@ class PublishingRights:
         if not self.reserved.isdisjoint(values):
             self._remove_reserved(values, payloads)
             publication = _encode({name: one for name, one in _decode_raw(publication).items() if name in values})
-        elif not _has_count(publication, len(values)):  # it may have a name twice
+        elif not self._packed and not _has_count(publication, len(values)):  # it may have a name twice
             publication = _encode(_decode_raw(publication))
         if self.is_unrestricted:
             return publication
