@@ -14,6 +14,7 @@ any usable value is recorded for the log and the console. See docs/reference/pay
     splitting    finds the single readings in a decoded payload
     sharing      reports which attributes share one value
     flattening   converts nested objects and lists to attributes, within a publication's limits
+    garbage      pauses the cycle collector while a payload is decoded
     formats      detects a payload's format and calls its decoder
     decoded      what decoders return, and their common limits
     text         decodes text, numbers and damaged JSON

@@ -32,6 +32,7 @@ from cluster.payloads.formats import (
     format_of_content_type,
     json_lines,
 )
+from cluster.payloads.garbage import without_collections
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules
 from cluster.payloads.senml import is_pack
 from cluster.payloads.sharing import Described, described
@@ -326,6 +327,7 @@ class PayloadReader:
         check_readings(len(found), len(found) * len(topic))
         return found
 
+    @without_collections
     def _read_nested(self, topic: str, payload: bytes, capacity: int, meaning: TopicMeaning) -> dict[str, Value] | None:
         """The fast path for a valid JSON object with nested objects. Return None for any other payload."""
         try:
@@ -342,6 +344,7 @@ class PayloadReader:
             self.losses.record_skipped(topic, self.client_id, collector.skipped, collector.skips)
         return found
 
+    @without_collections
     def _collect(self, collector: Collector, message: _Message) -> tuple[str, int]:
         """Add the attributes of a whole message to `collector`.
 
@@ -367,6 +370,7 @@ class PayloadReader:
             self._add_configured(collector, message, document)
         return problem, count
 
+    @without_collections
     def _split(self, message: _Message, capacity: int, *, traces: bool = False) -> tuple[list[Collector], str]:
         """Collect each reading of a message. Raises TooLargeError.
 

@@ -35,6 +35,7 @@ from cluster.mqtt.rule_results import property_text
 from cluster.mqtt.topics import is_topic
 from cluster.payloads.decoded import TooManyReadingsError, UndecodableError
 from cluster.payloads.flattening import encoded_bytes
+from cluster.payloads.garbage import without_collections
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import AUTO, TopicMeaning
 from cluster.payloads.sparkplug import is_sparkplug_topic
@@ -226,6 +227,7 @@ class PublishingRights:
         fits = count > 1 or encoded_bytes(readings[0]) <= payloads.space_bytes(topic, content.payload)
         return readings if fits else [{_TOPIC: topic}]
 
+    @without_collections
     def _stated(
         self, payload: bytes, topics: Mapping[str, TopicMeaning], values: Mapping[str, Any], payloads: PayloadReader
     ) -> Stated:
