@@ -24,11 +24,11 @@ class Progress:
         self._rejected: list[tuple[int, str]] = []
         self.count = 0
 
-    async def add(self, packed: list[bytes], key: str = "") -> Offer:
-        """Submit a batch, and wait until it has sequence numbers. Only a batch of one can have a replacing key."""
+    async def add(self, packed: list[bytes], key: str = "", original: bytes = b"") -> Offer:
+        """Submit a batch, and wait until it has sequence numbers. All its publications get the replacing key `key`."""
         channel = self._channel
         channel.check_open()
-        offer = Offer(packed, self._level, self._changed, self._valid_for_ms, time.time_ns() // 1000, key)
+        offer = Offer(packed, self._level, self._changed, self._valid_for_ms, time.time_ns() // 1000, key, original)
         self.count += len(packed)
         if channel.protocol.publishing.offer(offer):
             if not offer.settled:

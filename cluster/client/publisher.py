@@ -232,11 +232,17 @@ class PublishingClient:
         return progress.count
 
     async def _publish_each(
-        self, publications: Sequence[Any], ack: Acknowledge, valid_for: Duration, keys: Sequence[str | RejectedError]
+        self,
+        publications: Sequence[Any],
+        ack: Acknowledge,
+        valid_for: Duration,
+        keys: Sequence[str | RejectedError],
+        original: bytes = b"",
     ) -> dict[int, str]:
         """Like `publish_many`, but continue after an invalid publication. Return each rejection's reason by index.
 
-        `keys` is empty, or has each publication's replacing key or the error that rejects it.
+        `keys` is empty, or has each publication's replacing key or the error that rejects it. `original` is the message
+        that the publications were split from (`frames.Original`). They are then sent together, under the first key.
         """
         progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
         reasons: dict[int, str] = {}
@@ -250,10 +256,10 @@ class PublishingClient:
                 reasons[index] = invalid.reason
         indexes, offers, start = list(packed), [], 0
         while start < len(indexes):
-            batch = indexes[start : start + (1 if keys else max(1, self._channel.protocol.publishing.window // 4))]
-            offers.append(
-                (batch, await progress.add([packed[one] for one in batch], str(keys[batch[0]] if keys else "")))
-            )
+            size = 1 if keys else max(1, self._channel.protocol.publishing.window // 4)
+            batch = indexes if original else indexes[start : start + size]
+            key = str(keys[batch[0]] if keys else "")
+            offers.append((batch, await progress.add([packed[one] for one in batch], key, original)))
             start += len(batch)
         await progress.settle()
         for batch, offer in offers:

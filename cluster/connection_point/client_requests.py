@@ -101,7 +101,8 @@ class ClientRequests:
                 connection.allowance -= _extra_cost_us(session, frame)
             if not connection.is_mqtt:  # the broker builds an MQTT client's frames itself
                 self._intake.validate(session, frame)
-            self._intake.publish(session, frame, connection.now_us)
+            original, connection.original = connection.original, b""
+            self._intake.publish(session, frame, connection.now_us, original)
         elif type(frame) is frames.Consumed:
             self._consumed(session, frame.count)
         elif type(frame) is frames.Settle:
@@ -179,6 +180,9 @@ class ClientRequests:
                 cost = parts.interest.handle(session, frame)
                 connection.allowance -= CHANGE_US + cost
                 parts.filter_work.spend(connection, cost)
+            case frames.Original(message):
+                connection.allowance -= BIND_US + len(message) // BIND_BYTES_PER_US
+                connection.original = message
             case frames.RenewToken(token):
                 connection.allowance -= TURN_US
                 parts.login.renew(connection, session, token)

@@ -55,6 +55,8 @@ class Connection:
     """Received frames that wait until the client gets processing time. An SDK frame stays encoded until then."""
     allowance: int = TURN_US
     """The client's processing time left in this scheduling round, in µs. A deficit carries over to later rounds."""
+    original: bytes = b""
+    """The message of an Original frame, until the next Publish frame."""
     address: str = ""
     certificate_name: str = ""
     listener: str = ""

@@ -3,6 +3,8 @@
 import asyncio
 import gzip
 import json
+from contextlib import AsyncExitStack
+from itertools import product
 
 import aiomqtt
 
@@ -229,9 +231,32 @@ async def test_a_payload_rule_splits_messages_and_uplinks(tmp_path):
         for user in ("boss", "network"):
             assert await api.post("topics/log/a?retain=true", {"rows": rows}, user=user) == {"published": 2}
             assert await received(stream, 2) == [one | {"site": "a", "topic": "log/a"} for one in rows]
-        assert [one["attributes"]["temp"] for one in (await api.get("latest", user="boss"))["readings"]] == [2]
+        assert [one["attributes"]["temp"] for one in (await api.get("latest", user="boss"))["readings"]] == [1, 2]
         assert await api.post("chirpstack", CHIRPSTACK | {"object": {"log": rows}}, user="network") == {"published": 2}
         for row, found in zip(rows, await received(stream, 2), strict=True):
             assert found.items() >= (row | {"station": "cellar"}).items()
         assert "1,000 readings" in (await api.post("topics/log/a", {"rows": rows * 501}, 413, user="boss"))["error"]
         assert "`split: true`" in (await api.post("topics/other", rows, user="boss"))["warning"]
+
+
+@conversation
+async def test_mqtt_subscribers_get_a_posted_split_message_as_they_get_one_from_mqtt(tmp_path):
+    set_users(tmp_path, ROLES | {"cool": {"publish": "temp < 500", "receive": "temp < 50"}})
+    bodies = [json.dumps([{"temp": one, "at": "hall " * 20} for one in range(49, 49 + count)]) for count in (2, 400)]
+    async with (
+        api_of(tmp_path, mqtt={"payloads": [{"topic": "log/#", "split": True}]}) as api,
+        AsyncExitStack() as stack,
+    ):
+
+        async def subscriber(user):
+            device = aiomqtt.Client("127.0.0.1", api.broker.mqtt_port, username=user, password=f"{user}-secret")
+            await (await stack.enter_async_context(device)).subscribe("log/#", qos=1)
+            return device.messages
+
+        boss, cool = await subscriber("boss"), await subscriber("cool")
+        for user, body in product(("boss", "cool"), bodies):
+            await api.post("topics/log/a?retain=true", json.loads(body), user=user)
+            assert json.loads((await anext(boss)).payload) == json.loads(body)
+            assert json.loads((await anext(cool)).payload) == json.loads(body)[0]
+        await api.post("topics/log/a", [{"temp": 1}, {"temp": 501}], 403, user="cool")
+        assert json.loads((await anext(await subscriber("boss"))).payload) == json.loads(bodies[-1])

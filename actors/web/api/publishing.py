@@ -138,11 +138,13 @@ class Publishing:
             elif losses.latest:
                 warning = f"the payload {losses.latest}"
             publications = []
+            original = msgspec.msgpack.encode({**carried, "topic": topic}) if carried and len(readings) > 1 else b""
             async for one in in_turns(readings):
-                if carried and len(readings) > 1:  # the whole body would reveal the other readings
+                if original:  # the whole body would reveal the other readings
                     carried = content_attributes(reading_content(content, reading_payload(one)), string_bytes)
                 publications.append(carried | one)
-            return await client._publish_each(publications, given.ack, math.inf if keys else 0, keys * len(readings))
+            valid_for = math.inf if keys else 0
+            return await client._publish_each(publications, given.ack, valid_for, keys * len(readings), original)
 
         await self._acknowledged(caller, publish, readings)
         return Published(len(readings), warning)

@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 
 from cluster.errors import CodecError
 from cluster.wire.codec import encode_frame
-from cluster.wire.frames import ACKNOWLEDGE_NONE, Acknowledged, Publish
+from cluster.wire.frames import ACKNOWLEDGE_NONE, Acknowledged, Original, Publish
 
 CHUNK_COUNT_MAX = 1024
 CHUNK_BYTES_MAX = 64 * 1024
@@ -40,6 +40,7 @@ class Offer:
         rejected: (sequence, reason) of the publications that the cluster rejected or did not retain.
         settled: Whether all are acknowledged or rejected. With `ack="none"`, whether the offer is admitted.
         lost: Whether the client ended before the offer was settled.
+        original: The message that the publications were split from (`frames.Original`), or no bytes.
         changed: A callback for when the offer is admitted after waiting, settled, or lost.
     """
 
@@ -49,6 +50,7 @@ class Offer:
         "first_sequence",
         "key",
         "lost",
+        "original",
         "packed",
         "rejected",
         "settled",
@@ -66,7 +68,9 @@ class Offer:
         valid_for_ms: int = 0,
         time_us: int = 0,
         key: str = "",
+        original: bytes = b"",
     ) -> None:
+        self.original = original
         self.packed: Sequence[bytes] = packed
         self.key = key
         self.time_us = time_us
@@ -92,7 +96,17 @@ class _Chunk:
     `keys` is parallel to `packed`, or empty if no publication has a replacing key.
     """
 
-    __slots__ = ("acknowledge", "first_sequence", "keys", "packed", "size", "start", "time_us", "valid_for_ms")
+    __slots__ = (
+        "acknowledge",
+        "first_sequence",
+        "keys",
+        "original",
+        "packed",
+        "size",
+        "start",
+        "time_us",
+        "valid_for_ms",
+    )
 
     def __init__(self, first_sequence: int, acknowledge: int, valid_for_ms: int, time_us: int) -> None:
         self.time_us = time_us
@@ -101,6 +115,8 @@ class _Chunk:
         self.valid_for_ms = valid_for_ms
         self.packed: list[bytes] = []
         self.keys: list[str] = []
+        self.original = b""
+        """The message whose readings are exactly this chunk, or no bytes."""
         self.start = 0
         self.size = 0
         """The total bytes of `packed[start:]`."""
@@ -117,6 +133,7 @@ class _Chunk:
     def skip(self, count: int) -> int:
         """Drop the first `count` publications, and return their size in bytes."""
         size = sum(map(len, self.packed[self.start : self.start + count]))
+        self.original = b""
         self.start += count
         self.first_sequence += count
         self.size -= size
@@ -240,6 +257,8 @@ class Publishing:
         frames: list[bytes] = []
         while self._waiting and self._connected:
             chunk = self._waiting[0]
+            if chunk.original and not (self._fits(chunk.count, chunk.size) and self._fits(0, len(chunk.original))):
+                chunk.original = b""
             count = self._credit(chunk)
             if count == 0:
                 break
@@ -248,6 +267,8 @@ class Publishing:
             else:
                 chunk = chunk.cut(count)
             packed = chunk.packed[chunk.start :] if chunk.start else chunk.packed
+            if chunk.original:
+                frames.append(encode_frame(Original(chunk.original)))
             frames.append(
                 encode_frame(
                     Publish(
@@ -305,12 +326,13 @@ class Publishing:
     def _admit(self, offer: Offer) -> None:
         offer.first_sequence = sequence = self.next_sequence
         acknowledge = offer.acknowledge
-        limit = min(CHUNK_BYTES_MAX, self.frame_bytes)
+        limit = self.frame_bytes if offer.original else min(CHUNK_BYTES_MAX, self.frame_bytes)
         chunk = self._waiting[-1] if self._waiting else None
         alike = (
             chunk is not None
             and (chunk.acknowledge, chunk.valid_for_ms) == (acknowledge, offer.valid_for_ms)
             and bool(chunk.keys) == bool(offer.key)
+            and not (chunk.original or offer.original)
         )
         if chunk is not None and (not alike or chunk.size >= limit):
             chunk = None
@@ -324,6 +346,8 @@ class Publishing:
                 chunk.keys.append(offer.key)
             chunk.size += size
             sequence += 1
+        if offer.original and chunk is not None and chunk.first_sequence == offer.first_sequence:
+            chunk.original = offer.original
         self.next_sequence = sequence
         self._size += offer.size
         if acknowledge == ACKNOWLEDGE_NONE:
@@ -347,6 +371,8 @@ class Publishing:
         free_bytes = self.window_bytes - self._in_flight_size
         if capacity == chunk.count and chunk.size <= free_bytes and self._fits(chunk.count, chunk.size):
             return capacity
+        if chunk.original:  # it is never cut: like a split MQTT message, it may overshoot the window if it is alone
+            return chunk.count if capacity > 0 and self._in_flight_upto == self.acknowledged else 0
         size = 0
         for count in range(max(capacity, 0)):
             size += len(chunk.packed[chunk.start + count])

@@ -30,6 +30,7 @@ from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.forwarder import Forwarder
+from cluster.connection_point.publishing.originals import split_message_of
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publish_permissions import REFUSED, RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
@@ -47,6 +48,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.messages.valid import KeyHolder
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import Reading
+from cluster.payloads.decoded import READINGS_MAX
 from cluster.users.names import owner_of
 from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames
@@ -142,8 +144,12 @@ class PublicationIntake:
             if not session.is_condition and any(key.startswith(KEY_PREFIX) for key in frame.keys):
                 raise Refusal("malformed", "a replacing key that belongs to a condition")
 
-    def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
-        """Accept the publications of a well-formed frame. Raises Refusal for a wrong sequence or exceeded credit."""
+    def publish(self, session: Session, frame: frames.Publish, now_us: int, original: bytes = b"") -> None:
+        """Accept the publications of a well-formed frame. Raises Refusal for a wrong sequence or exceeded credit.
+
+        Args:
+            original: The message of the Original frame that preceded this frame, if any.
+        """
         publications, first = session.publications, frame.first_sequence
         lengths, payload = frame.lengths, frame.payload
         count, size = len(lengths) // 4, len(payload)
@@ -152,6 +158,9 @@ class PublicationIntake:
         credited, split = first + count - 1, b""
         if count == 1 and publications.is_mqtt and is_split(payload):
             count, split = reading_count(payload), payload
+        elif original and count <= READINGS_MAX:
+            credited = first
+            split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits)
         last = first + count - 1
         self.credit.take(session, credited, count, size)
         publications.next_sequence = last + 1
@@ -189,7 +198,9 @@ class PublicationIntake:
         self._counters["accepted"] += count
         session.traffic.published += count
         if frame.valid_for_ms and split:
-            self._keep(session, replace(frame, first_sequence=last), [split], now_us)
+            self._keep(
+                session, replace(frame, first_sequence=last, keys=frame.keys[:1]), [split], now_us, is_whole=True
+            )
         elif frame.valid_for_ms:
             self._keep(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
@@ -244,7 +255,7 @@ class PublicationIntake:
     def _split(self, session: Session, run: Run, message: bytes) -> tuple[bytes, bytes, bytes]:
         """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload."""
         try:
-            message = self.published(session, message)
+            message = session.permission.published(message, self._payloads, is_mqtt=True)
         except NotPermittedError as error:
             message, pieces = REFUSED, [REFUSED] * run.count
             sequences = range(run.first_sequence, run.last_sequence + 1)
@@ -264,8 +275,15 @@ class PublicationIntake:
         ]
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
-    def _keep(self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int) -> None:
-        """Retain a frame's publications for later subscribers. `payloads` have the user's role applied to them."""
+    def _keep(
+        self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int, *, is_whole: bool = False
+    ) -> None:
+        """Retain a frame's publications for later subscribers.
+
+        Args:
+            payloads: The publications, with the user's role applied to them.
+            is_whole: Whether they are one split message.
+        """
         publications, permission, keys = session.publications, session.permission, frame.keys
         if not permission.unrestricted_publish:
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
@@ -282,7 +300,7 @@ class PublicationIntake:
             partial(_deny, session, session.instance),
             permission.limits.valid_publications,
             login=permission.user,
-            is_mqtt=publications.is_mqtt,
+            is_mqtt=publications.is_mqtt or is_whole,
         )
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
