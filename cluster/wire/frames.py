@@ -205,7 +205,7 @@ class Publish(Frame, frozen=True, array_like=True, tag=2, gc=False):
     """
 
 
-ORIGINAL_TIMES = 16
+ORIGINAL_TIMES = 8
 """How many times larger than its readings the message of an Original frame may be."""
 
 
@@ -213,11 +213,12 @@ class Original(Frame, frozen=True, array_like=True, tag=27, gc=False):
     """The message whose readings are the publications of the next Publish frame. It has no reply.
 
     If the cluster's payload rules split it into exactly those readings, the cluster treats them as a split MQTT
-    message. Otherwise they are ordinary publications. Either way, up to 1,000 of them need credit only for the first.
+    message. Otherwise they are ordinary publications. Up to 1,000 of them need credit only for the first, but
+    ordinary publications beyond a rate limit are then rejected.
     """
 
     message: bytes
-    """A publication with only the message's content and `topic`. At most 16 times the size of the readings."""
+    """A publication with only the message's content and `topic`. At most 8 times the size of the readings."""
 
 
 class Compressed(Frame, frozen=True, array_like=True, tag=29, gc=False):

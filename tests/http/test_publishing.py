@@ -258,5 +258,6 @@ async def test_mqtt_subscribers_get_a_posted_split_message_as_they_get_one_from_
             await api.post("topics/log/a?retain=true", json.loads(body), user=user)
             assert json.loads((await anext(boss)).payload) == json.loads(body)
             assert json.loads((await anext(cool)).payload) == json.loads(body)[0]
-        await api.post("topics/log/a", [{"temp": 1}, {"temp": 501}], 403, user="cool")
+        assert (await api.post("topics/log/a", [{"temp": 1}, {"temp": 501}], 403, user="cool"))["published"] == 1
+        assert json.loads((await anext(boss)).payload) == {"temp": 1}
         assert json.loads((await anext(await subscriber("boss"))).payload) == json.loads(bodies[-1])

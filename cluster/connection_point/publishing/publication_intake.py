@@ -59,6 +59,7 @@ from cluster.wire.split import is_split, publications_of, reading_count
 
 NO_CONNECTION = 1 << 62
 """A connection number that is never used, for requests whose reply is discarded."""
+_NOT_SPLIT = "the readings exceed the user's rate limit, and the cluster's payload rules do not split them; send fewer"
 REPORT_EVERY = 64
 """The number of QoS 0 publications after which an MQTT client's credit is renewed.
 
@@ -155,12 +156,16 @@ class PublicationIntake:
         count, size = len(lengths) // 4, len(payload)
         if first != publications.next_sequence:
             self._start(session, first)
-        credited, split = first + count - 1, b""
+        credited, split, has_no_credit = first + count - 1, b"", False
         if count == 1 and publications.is_mqtt and is_split(payload):
             count, split = reading_count(payload), payload
         elif original and count <= READINGS_MAX:
-            credited = first
             split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits)
+            if (budget := publications.budget) is not None:
+                budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)
+                # Only a real split message may overshoot a rate limit. A client cannot know, so it is not cut off.
+                has_no_credit = not split and credited > publications.credit_upto
+            credited = first
         last = first + count - 1
         self.credit.take(session, credited, count, size)
         publications.next_sequence = last + 1
@@ -187,8 +192,10 @@ class PublicationIntake:
         )
         self._recent.accepted.append(run)
         if split:
-            split, lengths, payload = self._split(session, run, split)
-            run = run if split is REFUSED else replace(run, split=split)
+            split, lengths, payload = self._split(session, run, split, lengths, payload)
+            run = replace(run, split=split) if split and split is not REFUSED else run
+        elif has_no_credit:
+            lengths, payload = self._refuse_all(session, run, _NOT_SPLIT)
         elif session.permission.must_check(payload):
             lengths, payload = self._authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
@@ -252,18 +259,28 @@ class PublicationIntake:
         self._counters["refused_publish"] += refused
         return lengths, payload
 
-    def _split(self, session: Session, run: Run, message: bytes) -> tuple[bytes, bytes, bytes]:
-        """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload."""
+    def _split(
+        self, session: Session, run: Run, message: bytes, lengths: bytes, payload: bytes
+    ) -> tuple[bytes, bytes, bytes]:
+        """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload.
+
+        The message is empty if the readings in the frame's `lengths` and `payload` are published separately instead.
+        """
         try:
             message = session.permission.published(message, self._payloads, is_mqtt=True)
         except NotPermittedError as error:
-            message, pieces = REFUSED, [REFUSED] * run.count
-            sequences = range(run.first_sequence, run.last_sequence + 1)
-            session.publications.refused.reasons.update(dict.fromkeys(sequences, str(error)))
-            self._counters["refused_publish"] += run.count
-        else:
-            pieces = publications_of(message, self._limits.string_bytes)
+            if session.publications.is_mqtt:
+                return REFUSED, *self._refuse_all(session, run, str(error))
+            return b"", *self._authorized(session, run.first_sequence, lengths, payload)  # HTTP reports each refusal
+        pieces = publications_of(message, self._limits.string_bytes)
         return message, columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
+
+    def _refuse_all(self, session: Session, run: Run, reason: str) -> tuple[bytes, bytes]:
+        """Refuse a run's publications, and return the lengths and payload that take their place."""
+        sequences = range(run.first_sequence, run.last_sequence + 1)
+        session.publications.refused.reasons.update(dict.fromkeys(sequences, reason))
+        self._counters["refused_publish"] += run.count
+        return _pack_length(len(REFUSED)) * run.count, REFUSED * run.count
 
     def _marked(self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
         """Return the lengths and payload of retained publications with the marks that an uplink needs."""

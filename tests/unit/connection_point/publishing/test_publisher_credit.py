@@ -136,6 +136,12 @@ def test_who_ignores_its_credit_is_sent_off_and_gains_nothing_by_coming_again() 
     assert taken == 10
 
 
+def test_a_false_original_gains_nothing_beyond_a_rate_limit() -> None:
+    edge = edge_for(publications_per_s=10)
+    say(edge, Publisher(edge).connection, frames.Original(b"x"), publish(1, 1000))
+    assert edge.machine.gauges()["refused_publish"] == 1000
+
+
 def test_other_limits_hold_from_the_next_acknowledgement_on() -> None:
     edge = edge_for(publications_per_s=1000)
     publisher = Publisher(edge)
