@@ -33,7 +33,6 @@ from actors.web.api.logins import Caller
 from actors.web.bodies import check_containers
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker, Limits
-from cluster.client.turns import in_turns
 from cluster.config import Config, MqttPayload
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.duration import seconds_of
@@ -43,6 +42,7 @@ from cluster.mqtt.topics import is_reserved, is_topic
 from cluster.payloads.decoded import TooManyReadingsError
 from cluster.payloads.flattening import flattened
 from cluster.payloads.mapping import child
+from cluster.turns import in_turns
 from cluster.wire.content import Content, content_attributes
 from cluster.wire.frames import OVERLOADED
 from cluster.wire.split import reading_content, reading_payload
@@ -138,11 +138,13 @@ class Publishing:
             elif losses.latest:
                 warning = f"the payload {losses.latest}"
             publications = []
+            original = msgspec.msgpack.encode({**carried, "topic": topic}) if carried and len(readings) > 1 else b""
             async for one in in_turns(readings):
-                if carried and len(readings) > 1:  # the whole body would reveal the other readings
+                if original:  # the whole body would reveal the other readings
                     carried = content_attributes(reading_content(content, reading_payload(one)), string_bytes)
                 publications.append(carried | one)
-            return await client._publish_each(publications, given.ack, math.inf if keys else 0, keys * len(readings))
+            valid_for = math.inf if keys else 0
+            return await client._publish_each(publications, given.ack, valid_for, keys * len(readings), original)
 
         await self._acknowledged(caller, publish, readings)
         return Published(len(readings), warning)

@@ -30,6 +30,7 @@ from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.forwarder import Forwarder
+from cluster.connection_point.publishing.originals import split_message_of
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publish_permissions import REFUSED, RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
@@ -47,6 +48,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.messages.valid import KeyHolder
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import Reading
+from cluster.payloads.decoded import READINGS_MAX
 from cluster.users.names import owner_of
 from cluster.users.publishing_rights import decode_values
 from cluster.wire import columns, frames
@@ -57,6 +59,7 @@ from cluster.wire.split import is_split, publications_of, reading_count
 
 NO_CONNECTION = 1 << 62
 """A connection number that is never used, for requests whose reply is discarded."""
+_NOT_SPLIT = "the readings exceed the user's rate limit, and the cluster's payload rules do not split them; send fewer"
 REPORT_EVERY = 64
 """The number of QoS 0 publications after which an MQTT client's credit is renewed.
 
@@ -142,25 +145,36 @@ class PublicationIntake:
             if not session.is_condition and any(key.startswith(KEY_PREFIX) for key in frame.keys):
                 raise Refusal("malformed", "a replacing key that belongs to a condition")
 
-    def publish(self, session: Session, frame: frames.Publish, now_us: int) -> None:
-        """Accept the publications of a well-formed frame. Raises Refusal for a wrong sequence or exceeded credit."""
+    def publish(self, session: Session, frame: frames.Publish, now_us: int, original: bytes = b"") -> None:
+        """Accept the publications of a well-formed frame. Raises Refusal for a wrong sequence or exceeded credit.
+
+        Args:
+            original: The message of the Original frame that preceded this frame, if any.
+        """
         publications, first = session.publications, frame.first_sequence
         lengths, payload = frame.lengths, frame.payload
         count, size = len(lengths) // 4, len(payload)
         if first != publications.next_sequence:
             self._start(session, first)
-        credited, split = first + count - 1, b""
+        credited, split, has_no_credit = first + count - 1, b"", False
         if count == 1 and publications.is_mqtt and is_split(payload):
             count, split = reading_count(payload), payload
+        elif original and count <= READINGS_MAX:
+            split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits)
+            if (budget := publications.budget) is not None:
+                budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)
+                # Only a real split message may overshoot a rate limit. A client cannot know, so it is not cut off.
+                has_no_credit = not split and credited > publications.credit_upto
+            credited = first
         last = first + count - 1
         self.credit.take(session, credited, count, size)
         publications.next_sequence = last + 1
         can_wait = is_single_reading = False
         if frame.acknowledge or frame.valid_for_ms:
             publications.awaited = last
-        elif publications.is_mqtt and count == 1 and not publications.unacknowledged:
+        elif publications.is_mqtt and credited == first and not publications.unacknowledged:
             has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
-            can_wait, is_single_reading = has_bytes and last < publications.credit_upto, True
+            can_wait, is_single_reading = has_bytes and last < publications.credit_upto, not split
         # A client never resends more publications than its window holds.
         oldest, settled = credited - self._flow.publish_window, publications.settled
         run = Run(
@@ -178,8 +192,10 @@ class PublicationIntake:
         )
         self._recent.accepted.append(run)
         if split:
-            split, lengths, payload = self._split(session, run, split)
-            run = run if split is REFUSED else replace(run, split=split)
+            split, lengths, payload = self._split(session, run, split, lengths, payload)
+            run = replace(run, split=split) if split and split is not REFUSED else run
+        elif has_no_credit:
+            lengths, payload = self._refuse_all(session, run, _NOT_SPLIT)
         elif session.permission.must_check(payload):
             lengths, payload = self._authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
@@ -189,7 +205,9 @@ class PublicationIntake:
         self._counters["accepted"] += count
         session.traffic.published += count
         if frame.valid_for_ms and split:
-            self._keep(session, replace(frame, first_sequence=last), [split], now_us)
+            self._keep(
+                session, replace(frame, first_sequence=last, keys=frame.keys[:1]), [split], now_us, is_whole=True
+            )
         elif frame.valid_for_ms:
             self._keep(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
@@ -241,18 +259,28 @@ class PublicationIntake:
         self._counters["refused_publish"] += refused
         return lengths, payload
 
-    def _split(self, session: Session, run: Run, message: bytes) -> tuple[bytes, bytes, bytes]:
-        """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload."""
+    def _split(
+        self, session: Session, run: Run, message: bytes, lengths: bytes, payload: bytes
+    ) -> tuple[bytes, bytes, bytes]:
+        """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload.
+
+        The message is empty if the readings in the frame's `lengths` and `payload` are published separately instead.
+        """
         try:
-            message = self.published(session, message)
+            message = session.permission.published(message, self._payloads, is_mqtt=True)
         except NotPermittedError as error:
-            message, pieces = REFUSED, [REFUSED] * run.count
-            sequences = range(run.first_sequence, run.last_sequence + 1)
-            session.publications.refused.reasons.update(dict.fromkeys(sequences, str(error)))
-            self._counters["refused_publish"] += run.count
-        else:
-            pieces = publications_of(message, self._limits.string_bytes)
+            if session.publications.is_mqtt:
+                return REFUSED, *self._refuse_all(session, run, str(error))
+            return b"", *self._authorized(session, run.first_sequence, lengths, payload)  # HTTP reports each refusal
+        pieces = publications_of(message, self._limits.string_bytes)
         return message, columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
+
+    def _refuse_all(self, session: Session, run: Run, reason: str) -> tuple[bytes, bytes]:
+        """Refuse a run's publications, and return the lengths and payload that take their place."""
+        sequences = range(run.first_sequence, run.last_sequence + 1)
+        session.publications.refused.reasons.update(dict.fromkeys(sequences, reason))
+        self._counters["refused_publish"] += run.count
+        return _pack_length(len(REFUSED)) * run.count, REFUSED * run.count
 
     def _marked(self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
         """Return the lengths and payload of retained publications with the marks that an uplink needs."""
@@ -264,8 +292,15 @@ class PublicationIntake:
         ]
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
-    def _keep(self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int) -> None:
-        """Retain a frame's publications for later subscribers. `payloads` have the user's role applied to them."""
+    def _keep(
+        self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int, *, is_whole: bool = False
+    ) -> None:
+        """Retain a frame's publications for later subscribers.
+
+        Args:
+            payloads: The publications, with the user's role applied to them.
+            is_whole: Whether they are one split message.
+        """
         publications, permission, keys = session.publications, session.permission, frame.keys
         if not permission.unrestricted_publish:
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
@@ -282,7 +317,7 @@ class PublicationIntake:
             partial(_deny, session, session.instance),
             permission.limits.valid_publications,
             login=permission.user,
-            is_mqtt=publications.is_mqtt,
+            is_mqtt=publications.is_mqtt or is_whole,
         )
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
