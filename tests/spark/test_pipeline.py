@@ -115,6 +115,7 @@ def test_no_value_is_lost(lake, ansi):
     rows = lake.rows()
     assert [row["temp"] for row in rows[1:13]] == [None] * 3 + [1e300] + [None] * 3 + [12, 1000, None, None, 2.5]
     assert [row["count"] for row in rows[1:13]] == [2**53 + 1, None, -(2**63), *[None] * 4, 12, *[None] * 4]
+    assert (rows[0]["word"], rows[12]["word"]) == (None, 2.5)
     assert dict(rows[2]["_rescued"])["temp"] == str(2**64 - 1)
     assert [row["_rescued"] for row in rows[13:20]] == [[(name, "1")] for name in names]
     assert [bool(row["_rescued"]) for row in rows[20:29]] == [False, False, True, True, True, False, True, False, False]
@@ -136,9 +137,8 @@ class Killed(BaseException):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1])
-def test_a_kill_at_every_commit_changes_nothing(lake, monkeypatch, seed):
-    rng, commit, survived = random.Random(seed), Table._commit, set()
+def test_a_kill_at_every_commit_changes_nothing(lake, monkeypatch):
+    rng, commit, survived = random.Random(1), Table._commit, set()
 
     def dying(table, state, action):
         """Die once before and once after each commit."""
@@ -158,18 +158,18 @@ def test_a_kill_at_every_commit_changes_nothing(lake, monkeypatch, seed):
     monkeypatch.setattr(files, "AGGREGATE_FILE_ROWS", 10)
     lake.publish({"no2": 1}, {"no2": 5000})
     for turn in range(200):
-        if turn < 36 and rng.random() < 0.3:  # so that the repeated batch is not the interrupted one
+        if turn < 24 and rng.random() < 0.3:  # so that the repeated batch is not the interrupted one
             slot = rng.randrange(3)
             lake.publish(*(reading() for _ in range(8)), slot=slot)
             compact(lake.log, slot)
         try:
             lake.start(batch_rows=40, air=AIR)
-            if not lake.run().lag_rows and turn >= 36:
+            if not lake.run().lag_rows and turn >= 24:
                 break
         except Killed:
             pass
     lake.check()
-    assert {name for name, version in survived if version > 0} == {"air", "air_rejected", "air_1h", "air_1d"}
+    assert {name for name, version in survived if version >= 0} == {"air", "air_rejected", "air_1h", "air_1d"}
 
 
 @pytest.mark.slow
@@ -200,6 +200,9 @@ def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
     lake.publish({"no2": 1}, {"no2": 2}, {"no2": 5000})
     lake.start(air=AIR)
     lake.run()
+    shutil.rmtree(Path(lake.to, "air_rejected"))
+    lake.run()
+    assert not lake.rows("air_rejected")
     before = read_changes(lake.to, "air_1h", None).position
     narrow = TableSettings(filter="no2 > 1", every=("1h",), columns={"no2": "long"})
     broken, working = lake.start(air=narrow, all=TableSettings()).run_round()

@@ -114,6 +114,10 @@ def test_a_day_of_rounds_leaves_few_files_and_rewrites_each_row_a_few_times():
     assert written < 6 * sum(one.size for one in table)
 
 
+def test_a_merge_of_large_files_takes_few():
+    assert len(files.to_merge([file(size=50 * 2**20)] * 9)) == 2
+
+
 def test_aggregation_reads_only_new_batches_and_a_bounded_number_of_rows():
     table = [file(rows=10, serials=one) for one in [(1, 3), (4, 6), (7, 7), (7, 7), (8, 8)]]
     assert files.to_aggregate(table, 5, 9, 100) == (table[1:], 9)

@@ -33,6 +33,7 @@ from cluster.reading_time import YEAR_1_S
 from cluster.spark.pipeline.columns import BATCH, START, TEXT_MAP, TIME, VERSION, Columns
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.state import FORMAT, State
+from cluster.spark.session import is_local
 from cluster.spark.storage import SparkStorage, delta_location
 
 APPLICATION = "kittiwake"
@@ -81,6 +82,8 @@ class Table:
             return True
         self.close()
         uri, options = delta_location(self.lake, self.name)
+        if isinstance(self.lake, LocalDisk) and unquote(uri) != uri:
+            raise SparkError(f"{uri}: the deltalake package cannot use a folder with a percent escape in its path")
         if not any(name.endswith(".json") for name in self.lake.names(f"{self.name}/_delta_log")):
             return False
         delta = DeltaTable(uri, version=version, storage_options=options)
@@ -123,6 +126,10 @@ class Table:
         writer = rows.write.options(compression="zstd", maxRecordsPerFile=file_rows)
         writer = writer.option("parquet.block.size", ROW_GROUP_BYTES)
         written = storage.write(writer, f"{self.name}/{_FOLDER}{secrets.token_hex(8)}")
+        # An executor that lacks the shared folder writes to its own disk, and Spark still reports success.
+        is_exposed = isinstance(self.lake, LocalDisk) and not is_local(storage.spark)
+        if is_exposed and sum(one.metadata.num_rows for one in written) != rows.count():
+            raise SparkError(f"{self.lake}: some of Spark's files are missing; all its machines must share this folder")
         ranged = _ranged(dict(rows.dtypes))
         return [
             (
@@ -195,7 +202,7 @@ class Table:
             if not self._has(version):
                 raise
             reason = "another process has written to it at the same time; run only one pipeline for a table"
-            raise ConflictError(f"table {self.name}: {reason}") from error
+            raise ConflictError(f"table {self.name}: {reason} ({str(error).splitlines()[0]})") from error
         self._sync(version)
         # The latest version may already be another writer's, on which the caller has not planned its next commit.
         if self._delta is None:

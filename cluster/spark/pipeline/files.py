@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from itertools import accumulate
 
 import msgspec
 
@@ -33,7 +34,9 @@ def to_merge(files: Sequence[DataFile]) -> list[DataFile]:
     for low, high in zip((0, *TIERS_BYTES), TIERS_BYTES, strict=False):
         tier = sorted((one for one in files if low <= one.size < high), key=lambda one: one.serials)
         if len(tier) >= MERGED_FILES:
-            return tier[:MERGED_FILES]
+            # No table loads during a merge, so it takes only as much as makes a file that is never rewritten.
+            sizes = list(accumulate(one.size for one in tier[:MERGED_FILES]))
+            return tier[: min(bisect_left(sizes, TIERS_BYTES[-1]) + 1, MERGED_FILES)]
     return []
 
 

@@ -76,8 +76,6 @@ class Pipeline:
         self._lake = open_disk(settings.to)
         self._table = cache(partial(Table, self._lake))
         self._vacuumed_s: dict[str, float] = {}
-        for name, value in SETTINGS.items():
-            spark.conf.set(name, value)
 
     def run_round(self) -> list[TableStatus]:
         """Run one round. A table's failure is returned in its status, and does not stop the other tables.
@@ -94,6 +92,12 @@ class Pipeline:
     def rebuild(self, name: str, *, discard_history: bool = False) -> None:
         """Empty a table, as the function `rebuild` does."""
         rebuild(log_on(self.log.disk), self._settings, name, discard_history=discard_history)
+
+    def _begin(self, step: str) -> None:
+        self._report(step)
+        # A Connect server replaces a session that has been idle, and the new one has the server's settings.
+        for name, value in SETTINGS.items():
+            self._spark.conf.set(name, value)
 
     def _run_table(self, name: str, settings: TableSettings) -> TableStatus:
         table, errors = self._table(name), []
@@ -112,7 +116,8 @@ class Pipeline:
         else:
             for period in settings.every:
                 attempt(self._aggregate, period)
-            attempt(self._maintain)
+            attempt(self._merge)
+        attempt(self._vacuum)  # also after a failure, whose cause may be a full disk
         try:
             status = table_status(self.log, self._table, name, settings, self._retention_age_s)
         except Exception as error:
@@ -148,7 +153,7 @@ class Pipeline:
         batch = next_batch(table.state, view_of(self.log, table.state), self._batch_rows, time.time())
         if not batch.ranges:
             return batch, table.columns, []
-        self._report(f"table {table.name}: loading {batch.rows:,} rows")
+        self._begin(f"table {table.name}: loading {batch.rows:,} rows")
         number = table.state.batch + 1
         with SparkStorage(self._spark, self.log.disk) as source:
             self._limit_decoded_rows(batch)
@@ -197,27 +202,37 @@ class Pipeline:
         if settings.expect or rejected.refresh():
             _follow(rejected, table, columns.REJECTED, {"source": table.state.generation})
             if table.state.rejected_files and rejected.state.batch < table.state.batch:
-                rejected.commit(replace(rejected.state, batch=table.state.batch), table.state.rejected_files)
+                # The files are gone if the user has deleted the folder to clear it.
+                kept = [one for one in table.state.rejected_files if self._lake.size(f"{rejected.name}/{one.path}") > 0]
+                rejected.commit(replace(rejected.state, batch=table.state.batch), kept)
 
     def _aggregate(self, storage: SparkStorage, table: Table, settings: TableSettings, period: Period) -> None:
         target = self._table(aggregate_name(table.name, period))
         _follow(target, table, columns.AGGREGATE, aggregate_definition(table.state, settings, period))
         if target.state.batch < table.state.batch:
-            self._report(f"table {target.name}: aggregating")
+            self._begin(f"table {target.name}: aggregating")
             aggregate(storage, table, target, settings, period, 2 * self._batch_rows)
 
-    def _maintain(self, storage: SparkStorage, table: Table, settings: TableSettings) -> None:
+    def _merge(self, storage: SparkStorage, table: Table, settings: TableSettings) -> None:
         rejected = self._table(table.name + REJECTED_SUFFIX)
         for one, order in ((table, [F.to_date(TIME), typed.quoted(settings.key)]), (rejected, [])):
             if one.exists and (small := to_merge(one.files())):
-                self._report(f"table {one.name}: merging {sum(file.rows for file in small):,} rows")
+                self._begin(f"table {one.name}: merging {sum(file.rows for file in small):,} rows")
                 rows = one.read(storage, small).coalesce(1).sortWithinPartitions(*order, TIME)
                 one.commit(one.state, [file for file, _ in one.write(storage, rows)], small, changes_data=False)
-        if time.monotonic() - self._vacuumed_s.get(table.name, -VACUUM_S) >= VACUUM_S:
-            self._vacuumed_s[table.name] = time.monotonic()
-            for one in (table, rejected, *(self._table(aggregate_name(table.name, each)) for each in settings.every)):
-                if one.exists:
-                    one.vacuum()
+
+    def _vacuum(self, _: SparkStorage, table: Table, settings: TableSettings) -> None:
+        if time.monotonic() - self._vacuumed_s.get(table.name, -VACUUM_S) < VACUUM_S or not table.refresh():
+            return
+        self._vacuumed_s[table.name] = time.monotonic()
+        table.vacuum()
+        for period in settings.every:
+            if (derived := self._table(aggregate_name(table.name, period))).refresh():
+                derived.vacuum()
+        rejected = self._table(table.name + REJECTED_SUFFIX)
+        # Files that still await their commit look like those of an interrupted round.
+        if rejected.refresh() and not (table.state.rejected_files and rejected.state.batch < table.state.batch):
+            rejected.vacuum()
 
 
 def rebuild(log: Log, settings: PipelineSettings, name: str, *, discard_history: bool = False) -> None:

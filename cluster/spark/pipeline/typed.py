@@ -22,7 +22,7 @@ from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
 
 _TYPES = {"numbers": "double", "integers": "double", "flags": "boolean", "strings": "string"}
-"""The type of a new column, by the map in which its attribute first appears."""
+"""The type of a new column, by the first of these maps that has its attribute, so that "n/a" does not make it text."""
 _DECIMAL = r"\A\s*[+-]?(\d{1,15}(\.\d*)?|\.\d+)([eE][+-]?\d{1,2})?\s*\z"
 """Numeric text. More digits could be an integer that a double cannot hold."""
 _INTEGER = r"\A\s*[+-]?\d{1,19}\s*\z"
@@ -46,7 +46,9 @@ def split(log: DataFrame, table: TableSettings) -> tuple[DataFrame, DataFrame]:
         return rows, rows.limit(0)
     # Numeric text becomes a number in the table, so it must not escape an expectation.
     names = sorted({name for one in expected.values() for name in tree.attributes_of(one)})
-    pairs = [part for name in names if table.columns.get(name) != "string" for part in (F.lit(name), _parsed(name))]
+    patterns = {name: _INTEGER if table.columns.get(name) == "long" else _DECIMAL for name in names}
+    numeric = [name for name in names if table.columns.get(name) != "string"]
+    pairs = [part for name in numeric for part in (F.lit(name), _parsed(name, patterns[name]))]
     parsed = [F.map_filter(F.create_map(*pairs), lambda _, value: value.isNotNull())] if pairs else []
     tested = rows.withColumns({"stored": F.col("numbers"), "numbers": F.map_concat("numbers", *parsed)})
     failed = F.coalesce(*(F.when(~truth(one, tested), F.lit(name)) for name, one in expected.items()))
@@ -62,8 +64,8 @@ def new_attributes(rows: DataFrame, columns: Columns) -> list[tuple[str, str]]:
     name = F.col("name")
     is_new = name.rlike(rf"\A{NAME}\z") & ~F.lower(name).isin([one.lower() for one in columns]) & ~_is_internal(name)
     names = lists.select("first", "map", F.explode("names").alias("name")).where(is_new)
-    firsts = names.groupBy(name).agg(F.min(F.struct("first", "map")).alias("earliest"))
-    found = firsts.orderBy("earliest.first", name).limit(10 * ATTRIBUTES_MAX).select(name, "earliest.map").collect()
+    firsts = names.groupBy(name).agg(F.min("first").alias("first"), F.min("map").alias("map"))
+    found = firsts.orderBy("first", name).limit(10 * ATTRIBUTES_MAX).select(name, "map").collect()
     return [(one, list(_TYPES.values())[place]) for one, place in found]
 
 
@@ -119,9 +121,9 @@ def _value(name: str, kind: str, table: TableSettings) -> Column:
     return text(name) if name == table.key or name in table.columns else written
 
 
-def _parsed(name: str) -> Column:
+def _parsed(name: str, pattern: str = _DECIMAL) -> Column:
     written = F.col("strings")[name]
-    return F.when(written.rlike(_DECIMAL), written.cast("double"))
+    return F.when(written.rlike(pattern), written.cast("double"))
 
 
 def _rescued(is_stored: dict[str, Column]) -> Column:
