@@ -62,7 +62,7 @@ def _of_filters(site: Site, defined: Collection[str]) -> Iterator[tuple[str, str
 def _of_pipeline(config: Config) -> Iterator[tuple[str, str]]:
     if (pipeline := config.pipeline) is None:
         return
-    if not config.output.all:
+    if config.output.path is not None and not config.output.all:
         yield "output.all", "it is false, so the pipeline's tables get only the readings that match a subscription"
     if pipeline.postgres is not None and not any(table.every for table in pipeline.tables.values()):
         yield "pipeline.postgres", "it receives only aggregates, and no table has `every`, such as every: [1h, 1d]"

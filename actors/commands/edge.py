@@ -6,6 +6,7 @@ import contextlib
 import gc
 import sys
 import time
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,7 @@ from actors.commands.options import cluster_option, json_option, plural
 from actors.commands.running import run
 from actors.logs import Info, announce, logging_to_stderr, report
 from actors.startup.run_files import listed_directories, running, running_at
-from cluster.config import Config, load_config
+from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
 from cluster.health import Fault, faults_in, faults_of, verdict_lines
 from cluster.uplink.settings import BrokerSettings
 
@@ -109,6 +110,8 @@ def run_edge(
         raise click.UsageError("FILE and --config both name the configuration: give only one")
     path = given_config(file or config_path)
     config = placed(Config() if path is None else load_config(path), path, port, directory)
+    if config.pipeline is not None and config.output == LOCAL_OUTPUT and find_spec("pyarrow") is None:
+        config = replace(config, output=OutputSettings())  # serve anyway; the pipeline reports the missing extra
     click.get_current_context().with_resource(logging_to_stderr(config.log))
     settings = load_edge_settings(path)
     if given := {key: value for key, value in upstream.items() if value is not None}:

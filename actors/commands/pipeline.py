@@ -133,7 +133,7 @@ def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
     \b
     kittiwake pipeline rebuild air
     """
-    from actors.pipeline.loader import RETRY_S
+    from actors.pipeline.loader import RETRY_S, describe, without_token
     from actors.pipeline.places import log_of, settings_of, table_statuses
     from cluster.spark.pipeline import rounds
 
@@ -160,10 +160,13 @@ def rebuild(name: str, config_path: str | None, discard_history: bool) -> None:
         if own is None:
             from cluster.spark.session import session
 
-            spark = session(f"kittiwake-{config.name}", master=settings.spark)
+            try:
+                spark = session(f"kittiwake-{config.name}", master=settings.spark)
+            except Exception as failure:  # its message may quote a token
+                raise CommandFailure(describe(failure)) from None
             own = rounds.Pipeline(spark, log_of(config), settings_of(config), lambda step: click.echo(step, err=True))
         if error := own.run_round()[0].error:
-            raise CommandFailure(error)
+            raise CommandFailure(without_token(error))
     click.echo(f"table {name} has {found.rows:,} rows, {found.rescued:,} rescued values, {found.rejected:,} rejected")
 
 

@@ -7,7 +7,6 @@ the same way, and so ends with this process.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import signal
@@ -21,10 +20,12 @@ from actors.commands.admin_client import open_admin
 from actors.logs import start_logging, write_summaries
 from actors.pipeline.exporter import Exporter
 from actors.pipeline.loader import Loader
+from actors.supervision.lock_succession import TAKE_S, CoordinatorLock
 from cluster.config import Config
 from cluster.config.changes import PIPELINE_TABLES, with_changes
 from cluster.errors import KittiwakeError
 
+LOCK_FILE = "pipeline.lock"
 REPORT_S = 1.0
 HUNG_S = 900.0
 """If a step takes this long, the process exits, so that it is restarted with a new Spark session."""
@@ -36,12 +37,17 @@ class PipelineProcess:
     def __init__(self, config: Config) -> None:
         assert config.pipeline is not None
         self._config = config
+        self._is_heard = True
         self._loader = Loader(config, self._wake_exporters)
         self._exporters = [Exporter(config, "broker")]
         self._exporters += [] if config.pipeline.postgres is None else [Exporter(config, "postgres")]
 
     async def run(self) -> None:
         """Return when a thread has ended or hangs."""
+        lock = CoordinatorLock(self._config.directory, LOCK_FILE)  # two processes would publish results twice
+        if not await lock.take(TAKE_S):
+            log.warning("another process runs the pipeline of %s; waiting until it ends", self._config.directory)
+            await lock.take()
         await self._exchange()  # a reload may have changed the tables
         loops = [self._loader.run, *(one.run for one in self._exporters)]
         threads = [threading.Thread(target=loop, daemon=True) for loop in loops]
@@ -62,15 +68,21 @@ class PipelineProcess:
         """Send the report to the coordinator, and take over reloaded tables."""
         exports = [status for exporter in self._exporters for status in exporter.statuses()]
         report = msgspec.structs.replace(self._loader.report(), pid=os.getpid(), exports=exports, time_s=time.time())
-        with contextlib.suppress(KittiwakeError):  # the tables need no running cluster
+        try:
             admin = await asyncio.to_thread(open_admin, self._config)
             tables = (await admin._report_pipeline(msgspec.to_builtins(report)))["reloaded_tables"]
-            config = with_changes(self._config, {} if tables is None else {PIPELINE_TABLES: tables})
-            if config != self._config:
-                self._config = self._loader.config = config
-                for exporter in self._exporters:
-                    exporter.config = config
-                self._wake_exporters()
+        except KittiwakeError as error:  # the tables need no running cluster
+            if self._is_heard:
+                log.warning("cannot report to the cluster, whose status will show the pipeline as down: %s", error)
+            self._is_heard = False
+            return
+        self._is_heard = True
+        config = with_changes(self._config, {} if tables is None else {PIPELINE_TABLES: tables})
+        if config != self._config:
+            self._config = self._loader.config = config
+            for exporter in self._exporters:
+                exporter.config = config
+            self._wake_exporters()
 
 
 async def _serve() -> None:

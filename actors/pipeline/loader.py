@@ -33,10 +33,10 @@ def describe(error: Exception) -> str:
         module = (error.name or "").partition(".")[0]
         return missing_extra("the pipeline", EXTRA_OF.get(module, "analytics"), module)
     text = " ".join(str(error).strip().splitlines()[:2])
-    return _without_token(text if isinstance(error, KittiwakeError) else f"{type(error).__name__}: {text}")
+    return without_token(text if isinstance(error, KittiwakeError) else f"{type(error).__name__}: {text}")
 
 
-def _without_token(text: str) -> str:
+def without_token(text: str) -> str:
     return _TOKEN.sub("*", text)[:ERROR_CHARACTERS]
 
 
@@ -109,7 +109,7 @@ class Loader:
     def _record(self, statuses: list[TableStatus], begun_s: float) -> None:
         errors = {one.name: one.error for one in self._report.tables}
         for one in statuses:
-            one.error = _without_token(one.error)
+            one.error = without_token(one.error)
             if one.error and (one.error != errors.get(one.name) or one.name not in self._failing_since_s):
                 log.warning("table %s: %s", one.name, one.error)
         self._failing_since_s = {

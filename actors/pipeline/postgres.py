@@ -10,6 +10,7 @@ import hashlib
 
 import psycopg
 import pyarrow as pa
+from deltalake import DeltaTable
 
 from actors.pipeline.places import settings_of
 from actors.sinks.files import url_of
@@ -17,13 +18,15 @@ from actors.sinks.postgres import TRANSACTION_SETTINGS, connection_parameters, d
 from actors.storage.postgres_connection import PrimaryConnection
 from cluster.config import Config
 from cluster.errors import KittiwakeError
+from cluster.output.disk import open_disk
 from cluster.spark.pipeline.changes import Position, read_changes
+from cluster.spark.storage import delta_location
 
 _EXISTS = "SELECT to_regclass('kittiwake_aggregates') IS NOT NULL, to_regclass('kittiwake_positions') IS NOT NULL"
 _CREATE = """
 CREATE TABLE IF NOT EXISTS kittiwake_positions (
-    source text PRIMARY KEY, location text NOT NULL, generation text NOT NULL DEFAULT '',
-    version bigint NOT NULL DEFAULT -1
+    source text PRIMARY KEY, location text NOT NULL DEFAULT '', table_id text NOT NULL DEFAULT '',
+    generation text NOT NULL DEFAULT '', version bigint NOT NULL DEFAULT -1
 );
 CREATE TABLE IF NOT EXISTS kittiwake_aggregates (
     source text, key text NOT NULL, quantity text NOT NULL, start timestamptz, readings bigint NOT NULL,
@@ -32,8 +35,8 @@ CREATE TABLE IF NOT EXISTS kittiwake_aggregates (
 UPDATE kittiwake_positions SET generation = ''"""
 """`series` is a hash of the key and the quantity, which may be too long for an index or contain null characters."""
 _LOCK = """
-INSERT INTO kittiwake_positions AS stored (source, location) VALUES (%s, %s)
-ON CONFLICT (source) DO UPDATE SET version = stored.version RETURNING location, generation, version"""
+INSERT INTO kittiwake_positions AS stored (source) VALUES (%s)
+ON CONFLICT (source) DO UPDATE SET version = stored.version RETURNING location, table_id, generation, version"""
 _UPSERT = """
 INSERT INTO kittiwake_aggregates (source, key, quantity, start, readings, mean, min, max, sum, series)
 SELECT %s, key, quantity, to_timestamp(start_s), readings, mean, min, max, sum, series FROM unnest(
@@ -42,6 +45,7 @@ SELECT %s, key, quantity, to_timestamp(start_s), readings, mean, min, max, sum, 
 ) AS changed (key, quantity, start_s, readings, mean, min, max, sum, series)
 ON CONFLICT (source, start, series) DO UPDATE SET
     readings = excluded.readings, mean = excluded.mean, min = excluded.min, max = excluded.max, sum = excluded.sum"""
+_CLAIM = "UPDATE kittiwake_positions SET location = %s, table_id = %s WHERE source = %s"
 _STORE = "UPDATE kittiwake_positions SET generation = %s, version = %s WHERE source = %s"
 
 
@@ -69,22 +73,28 @@ class PostgresCopy:
         connection.execute(TRANSACTION_SETTINGS)
         if connection.execute(_EXISTS).fetchone() != (True, True):  # a user who may not create tables can still write
             connection.execute(_CREATE)
-        location = self._settings.to.partition("?")[0]
-        ((owner, generation, version),) = connection.execute(_LOCK, (name, location)).fetchall()
-        if owner != location:  # such as a cluster restored from a backup, whose shorter history would replace this one
-            raise KittiwakeError(
-                f"the database has {name} from the tables in {owner}; use another database, or to replace those rows, "
-                f"run DELETE FROM kittiwake_positions WHERE source = '{name}'"
-            )
+        ((location, owner, generation, version),) = connection.execute(_LOCK, (name,)).fetchall()
         since = Position(generation, version)
         changes = read_changes(self._settings.to, name, since)
         if changes is None or changes.position == since:
             return
         if changes.is_whole:
+            # A rebuild keeps the ID. Another table, as after a restore or a lost disk, may have a far shorter history.
+            if (own := table_id(self._settings.to, name)) != (owner or own):
+                raise KittiwakeError(
+                    f"the database has {name} from another Delta table, in {location}; use another database, or to "
+                    f"replace those rows, run DELETE FROM kittiwake_positions WHERE source = '{name}'"
+                )
+            connection.execute(_CLAIM, (self._settings.to.partition("?")[0], own, name))
             connection.execute("DELETE FROM kittiwake_aggregates WHERE source = %s", (name,))
         for batch in changes.batches():
             connection.execute(_UPSERT, (name, *_arrays(batch)))
         connection.execute(_STORE, (changes.position.generation, changes.position.version, name))
+
+
+def table_id(to: str, name: str) -> str:
+    uri, options = delta_location(open_disk(to), name)
+    return DeltaTable(uri, storage_options=options).metadata().id
 
 
 def _arrays(batch: pa.RecordBatch) -> list[list[object]]:

@@ -7,6 +7,7 @@ same rows with the same instance and sequence numbers, and the broker discards t
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Iterator
 
 import msgspec
@@ -17,12 +18,15 @@ from actors.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.output.disk import open_disk, write_whole
 from cluster.spark.pipeline.changes import Changes, Position, read_changes
-from cluster.spark.publishing import instance_of, publications
+from cluster.spark.publishing import publications
 
 FOLDER = "_published"
 
 
 class Published(msgspec.Struct):
+    instance: int
+    """It lasts across batches, because the broker and its subscribers keep state for every instance."""
+    next_sequence: int = 1
     done: Position | None = None
     pending: Position | None = None
     """The end of the range that may have been published in part."""
@@ -39,22 +43,26 @@ class AggregatePublisher:
         try:
             saved = msgspec.json.decode(self._lake.read(f"{FOLDER}/{name}.json"), type=Published)
         except FileNotFoundError:
-            saved = Published()
+            saved = Published(secrets.randbits(63))
         while (changes := read_changes(self._to, name, saved.done, saved.pending)) and changes.position != saved.done:
-            self._save(name, Published(saved.done, changes.position))
-            asyncio.run(self._publish(name, changes))
-            self._save(name, Published(changes.position))
-            if saved.pending is None:
+            if saved.pending not in (None, changes.position):  # other rows must not get the same sequence numbers
+                saved = Published(secrets.randbits(63), done=saved.done)
+            is_repeated, saved.pending = saved.pending is not None, changes.position
+            self._save(name, saved)
+            count = asyncio.run(self._publish(name, changes, saved))
+            saved = Published(saved.instance, saved.next_sequence + count, changes.position)
+            self._save(name, saved)
+            if not is_repeated:  # a repeated range may not reach the present
                 return
-            saved = Published(changes.position)  # the repeated range may not reach the present
 
     def _save(self, name: str, published: Published) -> None:
         write_whole(self._lake, FOLDER, f"{name}.json", msgspec.json.encode(published))
 
-    async def _publish(self, name: str, changes: Changes) -> None:
-        instance = instance_of(name, f"{changes.position.generation}/{changes.after}-{changes.position.version}")
-        async with internal_client(self._config, f"pipeline/{name}", instance=instance) as client:
-            await client.publish_many(publications(_with_unix_times(changes), name), ack="stored")
+    async def _publish(self, name: str, changes: Changes, saved: Published) -> int:
+        async with internal_client(
+            self._config, f"pipeline/{name}", instance=saved.instance, first_sequence=saved.next_sequence
+        ) as client:
+            return await client.publish_many(publications(_with_unix_times(changes), name), ack="stored")
 
 
 def _with_unix_times(changes: Changes) -> Iterator[pa.RecordBatch]:

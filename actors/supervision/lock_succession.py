@@ -138,8 +138,8 @@ class LockSuccession:
 class CoordinatorLock:
     """The lock file of a data directory."""
 
-    def __init__(self, directory: Path) -> None:
-        self._lock_path = directory / LOCK_FILE
+    def __init__(self, directory: Path, name: str = LOCK_FILE) -> None:
+        self._lock_path = directory / name
         self._file: int | None = None
         self.lockable = True
         """Whether the file system supports locks. Known only after the first attempt."""

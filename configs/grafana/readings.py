@@ -12,10 +12,16 @@ QUANTITY = f"{SOURCE} AND $__timeFilter(start) AND quantity = ${{quantity:sqlstr
 # An array, unlike a list after IN, may be empty.
 SELECTED = f"FROM kittiwake_aggregates WHERE {QUANTITY} AND key = ANY(ARRAY[${{key:sqlstring}}]::text[])"
 
+
+def _values(column: str, where: str) -> str:
+    # Grafana expands its macros after the variables, also inside quotes, so one such name could break every panel.
+    return f"SELECT DISTINCT {column} FROM kittiwake_aggregates WHERE {where} AND strpos({column}, chr(36) || '__') = 0"
+
+
 VARIABLES = (
     ("table", "SELECT source FROM kittiwake_positions"),
-    ("quantity", f"SELECT DISTINCT quantity FROM kittiwake_aggregates WHERE {SOURCE} AND $__timeFilter(start)"),
-    ("key", f"SELECT DISTINCT key FROM kittiwake_aggregates WHERE {QUANTITY}"),
+    ("quantity", _values("quantity", f"{SOURCE} AND $__timeFilter(start)")),
+    ("key", _values("key", QUANTITY)),
 )
 
 

@@ -260,3 +260,14 @@ def test_every_table_equals_a_batch_run_after_kills(tmp_path):
             Installation(sys.executable, tmp_path).connect_server("local[2]")
         )
         asyncio.run(kill_everything(tmp_path, server, spark_url, kills))
+
+
+def test_an_edge_without_the_extra_serves_and_says_what_to_install(tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text("import sys\nsys.modules.update(pyarrow=None, pyspark=None)")
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{manual.ROOT}")
+
+    async def story():
+        async with command_process("edge", str(tmp_path), pipeline={"to": "lake"}):
+            await eventually(lambda: "[analytics]" in shell(tmp_path, "kittiwake status || true"))
+
+    asyncio.run(story())

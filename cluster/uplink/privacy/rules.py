@@ -31,7 +31,7 @@ from cluster.uplink.privacy.results import NOT_COMPUTED, Computed, Hiding, compu
 from cluster.uplink.privacy.settings import ALL, NONE, PrivacySettings
 from cluster.uplink.reading import Leaves, Reading, Withheld
 from cluster.wire.reserved import RECORD_ATTRIBUTES
-from cluster.wire.results import HIDDEN, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
+from cluster.wire.results import DERIVED_ATTRIBUTE, HIDDEN, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 
 PUBLISHER_NAMES: Final = ("edge.publisher", "origin.publisher")
 RESULT_TIMES: Final = ("at", "since")
@@ -117,6 +117,8 @@ class Privacy:
             return Withheld("internal")
         if not self._has_rules:
             return Leaves(reading)
+        if DERIVED_ATTRIBUTE in reading.attributes:  # Spark has computed it from raw values, and renamed them
+            return Withheld("results")
         if reading.is_withdrawal:
             return Withheld("withdrawal")
         account = Account(reading, self._payloads, knows_rules=self._knows_rules)

@@ -138,7 +138,7 @@ def dashboard_rows(url, table, quantity, keys):
 
 
 def test_postgresql_gets_any_text_and_whole_transactions_and_the_dashboard_reads_them(store_url, monkeypatch):
-    def send(position, keys, mean, *, to="/lake", is_whole=False, fails=False):
+    def send(position, keys, mean, *, table_id="first", is_whole=False, fails=False):
         def batches():
             start = datetime(2026, 3, 2, tzinfo=UTC)
             values = dict.fromkeys(("mean", "min", "max", "sum"), mean) | {"quantity": "no'2", "start": start}
@@ -148,7 +148,8 @@ def test_postgresql_gets_any_text_and_whole_transactions_and_the_dashboard_reads
 
         changes = SimpleNamespace(position=position, is_whole=is_whole, batches=batches)
         monkeypatch.setattr(postgres, "read_changes", lambda *_: changes)
-        copy = postgres.PostgresCopy(config_from({"pipeline": {"to": to, "postgres": {"url": store_url}}}))
+        monkeypatch.setattr(postgres, "table_id", lambda *_: table_id)
+        copy = postgres.PostgresCopy(config_from({"pipeline": {"to": "/lake", "postgres": {"url": store_url}}}))
         try:
             copy.send("air_1h")
         finally:
@@ -158,13 +159,13 @@ def test_postgresql_gets_any_text_and_whole_transactions_and_the_dashboard_reads
         with psycopg.connect(store_url) as connection:
             return sorted(connection.execute("SELECT key, mean FROM kittiwake_aggregates").fetchall())
 
-    keys = ["", "'); DROP TABLE x; --", "NULL", "a\0", "a\ufffd", "".join(map(str, range(9000)))]
+    keys = ["", "'); DROP TABLE x; --", "NULL", "$__time(a,", "a\0", "a\ufffd", "".join(map(str, range(9000)))]
     send(Position("a", 1), keys, 1.0, is_whole=True)
     expected = sorted((key.replace("\0", "\ufffd"), 1.0) for key in keys)
     with pytest.raises(OSError, match="storage"):
         send(Position("a", 2), keys, 2.0, fails=True)
-    with pytest.raises(KittiwakeError, match="from the tables in /lake"):
-        send(Position("b", 1), ["other"], 2.0, to="/restored", is_whole=True)
+    with pytest.raises(KittiwakeError, match="from another Delta table, in /lake"):
+        send(Position("b", 1), ["other"], 2.0, table_id="restored", is_whole=True)
     assert stored() == expected
     found = dashboard_rows(store_url, "air_1h", "no'2", keys[:2])
     assert [len(rows) for rows in found] == [1, 1, 5, 2, 2, 2, 1, 1]

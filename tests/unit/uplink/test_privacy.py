@@ -306,3 +306,11 @@ def test_a_condition_that_would_copy_a_private_value_is_not_released(rule, reaso
 def test_invalid_rules_are_reported(rules, error):
     with pytest.raises(ConfigError, match=error):
         settings(**rules)
+
+
+@pytest.mark.parametrize("rules", [HOUSE, {"without": ["name"]}, {"never": "missing quantity"}, {"coarsen": [POWER]}])
+def test_aggregates_of_the_pipeline_stay_because_they_have_raw_values_under_other_names(rules):
+    result = message({"key": "Ana", "quantity": "power", "min": 2349.0})
+    result.attributes["kittiwake.result"] = "meters_1h"
+    assert privacy(**rules).apply(result) == Withheld("results")
+    leaving(privacy(), result)
