@@ -393,7 +393,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--write-rate", type=float, default=5000.0)
     made.add_argument("--stored-rate", type=float, default=1000.0)
     made.add_argument("--write-s", type=float, default=8.0, help="duration of each write load; 0 skips that part")
-    made.add_argument("--table-rows", type=int, default=500_000, help="rows that the pipeline loads; 0 skips that part")
+    made.add_argument("--table-rows", type=int, default=300_000, help="rows that the pipeline loads; 0 skips that part")
     made.add_argument("--table-rounds", type=int, default=16)
     made.add_argument("--only-tables", action="store_true", help="measure only the pipeline's tables")
     made.add_argument("--memory", default="2g", help="heap size of Spark's JVM")
