@@ -94,7 +94,7 @@ class PostgresCopy:
 
 def table_id(to: str, name: str) -> str:
     uri, options = delta_location(open_disk(to), name)
-    return DeltaTable(uri, storage_options=options).metadata().id
+    return str(DeltaTable(uri, storage_options=options).metadata().id)
 
 
 def _arrays(batch: pa.RecordBatch) -> list[list[object]]:
