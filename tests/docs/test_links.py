@@ -62,7 +62,8 @@ def test_cited_paths_and_modules_exist(path):
 @every_page
 def test_cited_settings_exist(path):
     keys = {section.key: {one.key for one in section.settings} for section in sections()}
-    keys["ngsi"] |= {"service", "path", "alteration", "change", "notify", "subscription", "writer"}  # attributes
+    # These are attributes.
+    keys["ngsi"] |= {"service", "path", "alteration", "change", "notify", "subscription", "user", "writer"}
     cited = re.findall(r"`(\w+)\.(\w+)[`:.]", prose(path).partition("<!-- generated:begin -->")[0])
     files = {"py", "yaml", "secret", "env", "pem", "key"}
     assert [(section, key) for section, key in cited if section in keys and key not in keys[section] | files] == []

@@ -77,10 +77,15 @@ def own_time(columns: ReadingColumns) -> Column:
     for pattern, replacement in REWRITES:
         dated = F.regexp_replace(dated, pattern, replacement)
     parsed = F.unix_micros(F.try_to_timestamp(F.regexp_extract(dated, ISO, 0)))
-    micros = F.coalesce(
-        _micros(F.col("integers")[columns.time]), _micros(F.coalesce(F.col("numbers")[columns.time], counted)), parsed
+    integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
+    micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, counted)), parsed)
+    # The usual forms come first, because the general one calculates with decimals, which is several times slower.
+    usual = F.coalesce(
+        F.when(real.between(COUNTER_MAX, 4 * 10**9), F.floor(real * 1e6 + 0.5)),
+        F.when(integer.between(COUNTER_MAX, 10**11 - 1), integer.cast("bigint") * 1_000_000),
+        F.when(integer.between(10**11, 10**14 - 1), integer.cast("bigint") * 1_000),
     )
-    return F.timestamp_micros(F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros))
+    return F.timestamp_micros(F.coalesce(usual, F.when(micros.between(YEAR_1_US, YEAR_9999_US), micros)))
 
 
 def _micros(value: Column) -> Column:
@@ -91,13 +96,13 @@ def _micros(value: Column) -> Column:
     return F.when((size >= COUNTER_MAX) & (size < 1e21), F.round(scaled.otherwise(value / 1_000)).cast("bigint"))
 
 
-def event_time(columns: ReadingColumns) -> Column:
+def event_time(columns: ReadingColumns, own: Column | None = None) -> Column:
     """Return the event time of a publication, taken from its time attribute if possible.
 
     A time that is missing, invalid or too far in the future falls back to the time at which the first broker accepted
-    the publication.
+    the publication. `own` is a column that already holds `own_time`, which is otherwise evaluated twice.
     """
-    own, offset_s = own_time(columns), number(TIME_OFFSET)
+    own, offset_s = own_time(columns) if own is None else own, number(TIME_OFFSET)
     offset_us = F.when((offset_s > -OFFSET_MAX_S) & (offset_s < 0), F.round(offset_s * 1e6).cast("bigint")).otherwise(0)
     return F.coalesce(F.when(~_is_ahead(own, columns), own), F.timestamp_micros(_first_accepted_us() + offset_us))
 

@@ -40,6 +40,7 @@ TASK_ROWS = 100_000
 VACUUM_S = 600.0
 SETTINGS = QUERY_SETTINGS | {
     "spark.sql.caseSensitive": "false",
+    "spark.sql.codegen.hugeMethodLimit": "8000",  # the JVM only interprets a generated method that is longer
     "spark.sql.timestampType": "TIMESTAMP_LTZ",
     "spark.sql.legacy.timeParserPolicy": "CORRECTED",
     "spark.sql.parquet.datetimeRebaseModeInWrite": "CORRECTED",

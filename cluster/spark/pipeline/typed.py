@@ -75,7 +75,8 @@ def typed_rows(rows: DataFrame, columns: Columns, table: TableSettings, batch: i
     # The values are numbered at first, because an attribute may have the name of one of the log's columns.
     aliases = {name: f"value{place}" for place, name in enumerate(attributes)}
     values = (_value(name, kind, table).alias(aliases[name]) for name, kind in attributes.items())
-    converted = rows.select(*_origin(table, batch), own_time(reading).alias("own"), *_TYPES, *values)
+    timed = rows.withColumn("own", own_time(reading))
+    converted = timed.select(*_origin(table, batch, F.col("own")), "own", *_TYPES, *values)
     is_stored = {name: F.col(alias).isNotNull() for name, alias in aliases.items()}
     is_stored[table.time] = F.col("own").eqNullSafe(F.col(TIME)) | is_stored.get(table.time, F.lit(False))
     is_stored[CONTENT] = F.col("strings")[CONTENT].isNotNull()
@@ -93,9 +94,9 @@ def rejected_rows(rows: DataFrame, table: TableSettings, batch: int) -> DataFram
     return rows.select(*_origin(table, batch), _EXPECTATION, attributes)
 
 
-def _origin(table: TableSettings, batch: int) -> list[Column]:
+def _origin(table: TableSettings, batch: int, own: Column | None = None) -> list[Column]:
     return [
-        event_time(reading_columns(table)).alias(TIME),
+        event_time(reading_columns(table), own).alias(TIME),
         F.col("publisher").alias("_publisher"),
         F.col("time_accepted").alias("_accepted"),
         F.col("slot").alias("_slot"),
