@@ -83,8 +83,8 @@ def test_times_as_stations_write_them(spark: SparkSession, tmp_path: Path, monke
     monkeypatch.setattr(series, "batch", lambda log, options: [])
     running.run_batch("series", log, JobOptions(), tmp_path, said.append)
     assert said == [
-        "3 of 19 publications have a `time` that is not a valid time; the acceptance time is used instead",
-        "2 of 19 publications have a `time` more than 3,600 s after they were accepted; "
+        "4 of 28 publications have a `time` that is not a valid time; the acceptance time is used instead",
+        "2 of 28 publications have a `time` more than 3,600 s after they were accepted; "
         "the acceptance time is used instead",
     ]
 

@@ -6,6 +6,7 @@ from contextlib import nullcontext
 from unittest.mock import patch
 
 from cluster.client.core.positions import Positions
+from cluster.connection_point.delivery.queue.chunk import joined
 from cluster.connection_point.delivery.split_messages import SplitMessages
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.mqtt.connection import MqttConnection
@@ -108,12 +109,12 @@ def original_for_last_reading():
 
 def original_for_each_reading():
     """A subscriber gets the original once for each reading that matches."""
-    original = SplitMessages._rows_of
+    original = SplitMessages.restored
 
-    def rows_of(self, session, place, readings):
-        return [row for one in readings for row in original(self, session, place, [one])]
+    def restored(self, session, chunk):
+        return joined([original(self, session, one) for one in chunk.rows()])
 
-    return patch.object(SplitMessages, "_rows_of", rows_of)
+    return patch.object(SplitMessages, "restored", restored)
 
 
 MUTANTS = {
