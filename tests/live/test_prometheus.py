@@ -248,7 +248,7 @@ def test_series_are_few_and_none_is_of_a_client(watched: tuple[Prometheus, rende
 @pytest.mark.parametrize("names", ["transitions", slow("*")])
 def test_panels_are_drawn(watched: tuple[Prometheus, render.Window], tmp_path: Path, names: str) -> None:
     server, window = watched
-    files = sorted(render.FOLDER.glob(f"{names}.json"))
+    files = [path for path in render.prometheus_boards() if path.match(f"{names}.json")]
     written = render.render(files, server, window, tmp_path)
     assert [path.stem for path in written] == [path.stem for path in files] != []
     for path in written:
