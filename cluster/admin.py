@@ -328,7 +328,7 @@ class Admin:
         return await self._request("sinks", {"report": report})
 
     async def _report_pipeline(self, report: Document) -> Document:
-        """Store the report of the pipeline's process for the status, and return the `reloaded_tables` or None."""
+        """Send the pipeline's status to the coordinator. The reply's `reloaded_tables` has any reloaded settings."""
         return await self._request("pipeline", report)
 
     async def _receivers(self, uplink: Sequence[object] | None = None) -> Document:

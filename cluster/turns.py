@@ -22,7 +22,7 @@ class Turn:
 
     def is_over(self) -> bool:
         """Return whether the job must wait for the next iteration. The first call in an iteration starts the turn."""
-        # Not the loop's clock: uvloop's stands still within an iteration.
+        # Use `time.monotonic`, because uvloop's `loop.time()` does not advance within an iteration.
         if self._until_s:
             return self._until_s < time.monotonic()
         self._until_s = time.monotonic() + TURN_S

@@ -45,7 +45,7 @@ def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
 
 
 def _constant(doubles: object, depth: int) -> Column:
-    """Return nested lists of doubles as one literal, where `lit` would make a call to the JVM for each number."""
+    """Return nested lists of floats as one Spark literal. `lit` would call the JVM once for each number."""
     return F.from_json(F.lit(json.dumps(doubles)), "array<" * depth + "double" + ">" * depth)
 
 
@@ -68,7 +68,10 @@ def _in_circle(circle: NearPoint, y: Column, x: Column) -> tuple[Column, Column]
 
 
 def _in_area(wkt: str, y: Column, x: Column) -> tuple[Column, Column]:
-    """Apply the crossing test, and return as `_in_circle` does. An edge is the list [x1, y1, x2, y2]."""
+    """Return whether a position seems to be inside an area, and whether it is too close to the boundary to be sure.
+
+    The test counts the edges that a ray from the position crosses. An edge is the list [x1, y1, x2, y2].
+    """
     polygons = [[[[*a, *b] for a, b in pairwise(ring)] for ring in polygon] for polygon in read_wkt(wkt)]
 
     def products(edge: Column) -> tuple[Column, Column]:

@@ -179,7 +179,7 @@ class Table:
     def vacuum(self) -> None:
         """Delete the replaced files, the files of interrupted rounds and the commits that are older than KEPT_HOURS."""
         assert self._delta is not None
-        # A real vacuum would make two commits that lack the state.
+        # Without `dry_run`, deltalake would add two commits that lack the pipeline's state, so delete the files here.
         for path in self._delta.vacuum(dry_run=True, full=True):
             self.lake.remove(f"{self.name}/{path}")
         if isinstance(self.lake, LocalDisk):

@@ -179,7 +179,8 @@ class Pipeline:
         def surveyed() -> Columns:
             return columns.with_found(table.columns, typed.new_attributes(rows, table.columns), settings)
 
-        # New attributes are rare after the first batch, and show as rescued values. That saves most batches a scan.
+        # After the first batch, scan for new attributes only if the written files have rescued values. An attribute
+        # without a column is always rescued, so most batches need no scan.
         found = table.columns if table.state.rows else surveyed()
         written = table.write(storage, typed.typed_rows(rows, found, settings, number))
         may_grow = table.state.rows and columns.has_space(found) and any(_has_rescued(one) for _, one in written)

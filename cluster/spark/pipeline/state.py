@@ -56,7 +56,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogView(NamedTuple):
-    """What the decisions need to know about the log."""
+    """The log's IDs and offset ranges, from which a table plans its next batch."""
 
     ids: Sequence[str]
     slots: Mapping[int, SlotRange]
@@ -147,7 +147,7 @@ def next_batch(state: State, log: LogView, rows_max: int, now_s: float) -> Batch
         lost = [(max(one.first, first), min(one.last + 1, stop)) for one in log.lost.get(slot, ())]
         gaps += [Gap(slot, low, high, now_s) for low, high in [(start, first), *lost] if low < high]
         after[slot] = stop
-    # The position in a log without an ID has become the position under its ID.
+    # When a log gets its first ID, its offsets move from the key NO_ID to that ID, so drop the old entry.
     others = {known: one for known, one in state.positions.items() if known != log_id and (known or one != offsets)}
     changed = msgspec.structs.replace(
         state,
