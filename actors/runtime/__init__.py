@@ -5,6 +5,7 @@ idling          decides when a process is idle, and may tick less often
 main_thread     lets the main thread of an idle Ray worker sleep
 start           opens the ports and files of a slice or the coordinator, and creates its shell
 lanes           the acknowledged links to peers, with reconnection
+handover        passes messages by reference between the slices of one event loop
 following       keeps slices attached to a coordinator that moves
 confirming      requests the confirmations for a connection point's fence
 probes          checks whether another machine is reachable

@@ -2,18 +2,21 @@
 
 Received messages are dispatched one at a time, for at most `turn_ns` per event loop iteration (a turn). The remaining
 messages wait for later turns, and their sockets are paused until then.
+
+A peer on the same event loop gets a direct link instead of a lane (`handover.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from time import perf_counter_ns
 from typing import Any, Protocol
 
 import msgspec
 
+from actors.runtime.handover import DirectLink, Handover, Inbox
 from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.transport import Identity, LaneProtocol
 from cluster.config import LaneSettings
@@ -26,11 +29,12 @@ from cluster.messages import (
     LaneDown,
     LaneUp,
     Member,
+    Message,
     Peer,
     Received,
 )
 from cluster.metrics.measures import Backlog
-from cluster.wire.codec import decode_message
+from cluster.wire.codec import decode_message, encode_message
 from cluster.wire.lane import Lane
 
 TURN_NS = 50_000_000
@@ -55,6 +59,8 @@ class LaneOwner(Protocol):
 
     def input_ended(self, began_ns: int) -> None: ...
 
+    def end_turn(self) -> None: ...
+
 
 class PeerLink:
     """The reliable message link (lane) to one peer process. It survives TCP reconnects, but not the peer's restart."""
@@ -67,6 +73,16 @@ class PeerLink:
         self.lane = Lane(ack_every_ms=ack_every_ms)
         self.protocol: LaneProtocol | None = None
         self.dialling: asyncio.Task[None] | None = None
+        self.outgoing: DirectLink | None = None
+        """With `incoming`, takes the place of `lane` and `protocol` if the peer runs on the same event loop."""
+        self.incoming: DirectLink | None = None
+
+    def take_backlog(self) -> tuple[int, int]:
+        return self.lane.take_backlog() if self.outgoing is None else (self.outgoing.waiting, 0)
+
+    @property
+    def is_flushed(self) -> bool:
+        return not (self.lane.held_bytes if self.outgoing is None else self.outgoing.waiting)
 
 
 class Lanes:
@@ -75,11 +91,22 @@ class Lanes:
     Args:
         turn_ns: Time budget for messages per event loop iteration, or None for no limit.
         ack_every_ms: The interval at which a steady stream of messages is acknowledged.
+        handover: The slices that share this event loop.
     """
 
     def __init__(
-        self, own: Identity, secret: bytes, owner: LaneOwner, *, turn_ns: int | None, ack_every_ms: int
+        self,
+        own: Identity,
+        secret: bytes,
+        owner: LaneOwner,
+        *,
+        turn_ns: int | None,
+        ack_every_ms: int,
+        handover: Handover,
     ) -> None:
+        self._handover = handover
+        self._inbox = Inbox(handover, owner.handle, owner.end_turn, self._accept_direct)
+        self._port = 0
         self._own = own
         self._secret = secret
         self._owner = owner
@@ -109,12 +136,16 @@ class Lanes:
         """Listen for peers on this port (0 for any free port), and return the port number."""
         self._sockets = LaneSockets(settings)
         is_coordinator = self._own.layer == COORDINATOR
-        return await self._sockets.listen(lambda: self._protocol(None), host, port, from_end=is_coordinator)
+        self._port = await self._sockets.listen(lambda: self._protocol(None), host, port, from_end=is_coordinator)
+        self._handover.inboxes[self._own, self._port] = self._inbox
+        return self._port
 
     def close(self) -> None:
         """Stop listening for peers, and close the link to each peer once its write buffer is flushed."""
         self._sockets.close()
+        self._handover.inboxes.pop((self._own, self._port), None)
         for link in self.links.values():
+            self._close_direct(link)
             if link.dialling is not None:
                 link.dialling.cancel()
             if link.protocol is not None:
@@ -127,27 +158,41 @@ class Lanes:
         return task
 
     def tick(self, now_ms: int) -> None:
-        for link in self.links.values():
-            link.lane.tick(now_ms)
-        self._dirty.update(self.links)
+        for peer, link in self.links.items():
+            if link.outgoing is None:
+                link.lane.tick(now_ms)
+                self._dirty[peer] = link
 
     def backlogs(self) -> list[Backlog]:
         """Return each peer's backlog of unacknowledged messages.
 
         The value is the minimum since the previous call.
         """
-        return [(*peer, *link.lane.take_backlog()) for peer, link in self.links.items() if peer.layer != OPERATOR]
+        return [(*peer, *link.take_backlog()) for peer, link in self.links.items() if peer.layer != OPERATOR]
 
-    def send(self, peer: Peer, body: bytes) -> None:
-        """Queue an encoded message for the next `flush`."""
+    def send(self, peer: Peer, message: Message, body: bytes = b"") -> bytes:
+        """Queue a message for the next `flush` or hand-over.
+
+        `body` and the result are the encoded message, or empty if it has not been needed yet.
+        """
         link = self.links.get(peer)
         if link is None:
             # An admin client may disconnect before its request is answered.
             assert peer in self._gone or peer.layer == OPERATOR, f"{self._own.peer} has no lane to {peer}"
-            log.debug("%s: %d bytes to %s, which is gone", self._own.peer, len(body), peer)
-            return
-        link.lane.send(body)
-        self._dirty[peer] = link
+            log.debug("%s: %s to %s, which is gone", self._own.peer, type(message).__name__, peer)
+        elif link.outgoing is not None:
+            link.outgoing.send(message)
+        else:
+            body = body or encode_message(message)
+            link.lane.send(body)
+            self._dirty[peer] = link
+        return body
+
+    def broadcast(self, peers: Iterable[Peer], message: Message) -> None:
+        """Queue a message for several peers, encoding it at most once."""
+        body = b""
+        for peer in peers:
+            body = self.send(peer, message, body)
 
     def held_bytes(self) -> int:
         """Return the number of bytes that connected peers have not yet acknowledged."""
@@ -159,7 +204,7 @@ class Lanes:
         self._loop.call_soon(self.see_flushed)
 
     def see_flushed(self) -> None:
-        if self._flushing and not any(link.lane.held_bytes for link in self.links.values()):
+        if self._flushing and all(link.is_flushed for link in self.links.values()):
             self._flushing = False
             self._dispatch(Flushed())
 
@@ -184,7 +229,31 @@ class Lanes:
         if link is not None:
             self._drop(link, "replaced by another incarnation")
         link = self.links[member.peer] = PeerLink(identity, member, self._ack_every_ms)
-        link.dialling = self._run(self._dial(link))
+        if (inbox := self._handover.inboxes.get((identity, member.port))) is None:
+            link.dialling = self._run(self._dial(link))
+            return
+        link.outgoing, link.incoming = DirectLink(self._own.peer, inbox), DirectLink(member.peer, self._inbox)
+        if inbox.accept(self._own, link.incoming, link.outgoing):
+            link.outgoing.post(LaneUp(self._own.peer))
+            link.incoming.post(LaneUp(member.peer))
+        else:
+            link.outgoing.is_read = False
+
+    def _accept_direct(self, other: Identity, outgoing: DirectLink, incoming: DirectLink) -> bool:
+        if self._received(other) is None:
+            return False
+        if (former := self.links.get(other.peer)) is not None:
+            self._drop(former, "replaced by another incarnation")
+        link = self.links[other.peer] = PeerLink(other, None, self._ack_every_ms)
+        link.outgoing, link.incoming = outgoing, incoming
+        return True
+
+    def _close_direct(self, link: PeerLink) -> None:
+        """Close a direct link. As with a socket, the peer still gets the messages that were sent before."""
+        if link.incoming is not None and link.outgoing is not None and link.incoming.is_read:
+            link.incoming.is_read = False
+            link.outgoing.post(LaneDown(self._own.peer))
+            self._handover.run_soon()
 
     def disconnect(self, member: Member) -> None:
         """Close the link to a peer process, and refuse its connections until it has restarted."""
@@ -240,6 +309,7 @@ class Lanes:
     def _drop(self, link: PeerLink, reason: str) -> None:
         self.links.pop(link.peer, None)
         self._dirty.pop(link.peer, None)
+        self._close_direct(link)
         if link.dialling is not None:
             link.dialling.cancel()
             link.dialling = None  # its traceback would keep the link and the unacknowledged messages in a cycle
@@ -389,7 +459,8 @@ class Lanes:
         This is called after a failed handshake, because it is unknown which peer that handshake was with.
         """
         for link in self.links.values():
-            if link.member is not None and link.protocol is None and (link.dialling is None or link.dialling.done()):
+            is_dialled = link.member is not None and link.outgoing is None
+            if is_dialled and link.protocol is None and (link.dialling is None or link.dialling.done()):
                 log.debug("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)
                 link.dialling = self._run(self._dial_later(link))
 

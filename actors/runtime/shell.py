@@ -26,6 +26,7 @@ from typing import Protocol
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.runtime.filter_worker import FilterWorker
+from actors.runtime.handover import Handover
 from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
 from actors.runtime.main_thread import main_thread
@@ -82,7 +83,6 @@ from cluster.messages import (
 )
 from cluster.metrics.measures import Measures
 from cluster.output.errors import FencedError
-from cluster.wire.codec import encode_message
 
 TICK_S = 0.05
 AWAKE_S = 0.005
@@ -144,6 +144,7 @@ class Shell:
         session_writer: For connection points only. It reports progress through `stored`.
         turn_ns: Time budget for lane messages per turn. The coordinator passes None, because it must process all
             heartbeats before a Tick makes it check for timeouts.
+        handover: The slices that share this event loop, if there are any.
     """
 
     def __init__(
@@ -159,6 +160,7 @@ class Shell:
         session_writer: SessionWriter | None = None,
         measures: Measures | None = None,
         turn_ns: int | None = TURN_NS,
+        handover: Handover | None = None,
     ) -> None:
         self._own = own
         self.handler = handler
@@ -178,7 +180,8 @@ class Shell:
         self._filter_worker = FilterWorker(self.post)
         self._loop = asyncio.get_running_loop()
         ack_every_ms = 0 if measures is None else min(ACK_EVERY_MS, measures.interval_ms // ACKS_PER_REPORT)
-        self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms)
+        self._handover = handover or Handover()
+        self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms, handover=self._handover)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self._drain_due = False
         self._drain_began_ns = self._drain_ended_ns = 0
@@ -234,6 +237,8 @@ class Shell:
         """
         self._execute(instructions)
         self._flush()
+        if self._handover.due:
+            self._handover.run_soon()
 
     def act(self, work: Callable[[], Iterable[Instruction]]) -> None:
         """Run `work`, a direct call to the state machine, and execute the instructions it returns. Errors are fatal."""
@@ -336,6 +341,11 @@ class Shell:
 
     def _drain(self) -> None:
         self._drain_due = False
+        self.end_turn()
+        self._handover.run()
+
+    def end_turn(self) -> None:
+        """Pass a Drained event to the state machine, and flush the output."""
         self.lanes.end_turn()
         if self.is_stopped or self.handler is None:
             return
@@ -386,13 +396,11 @@ class Shell:
                     self.lanes.mute(instruction.member)  # the state machine already regards that process as gone
             # Fast path for the three most common instructions: `match` is five times slower than isinstance.
             elif isinstance(instruction, Send):
-                self.lanes.send(instruction.peer, encode_message(instruction.message))
+                self.lanes.send(instruction.peer, instruction.message)
             elif isinstance(instruction, SendClient):
                 self.clients.send(instruction.connection, instruction.data)
             elif isinstance(instruction, Broadcast):
-                body = encode_message(instruction.message)
-                for peer in instruction.peers:
-                    self.lanes.send(peer, body)
+                self.lanes.broadcast(instruction.peers, instruction.message)
             else:
                 self._execute_other(instruction)
 

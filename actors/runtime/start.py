@@ -22,6 +22,7 @@ from actors.listener.open_files import fit_to_open_files
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
 from actors.runtime.following import CoordinatorFollower
+from actors.runtime.handover import Handover
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.past_worker import PastWorker
@@ -187,6 +188,7 @@ async def start_role(
     failed: Callable[[BaseException], None],
     client_address: str = "",
     created: Callable[[Shell], None] = lambda _: None,
+    handover: Handover | None = None,
 ) -> tuple[Shell, Role, str]:
     """Start a broker process (slice): open its ports, restore its saved data from disk, and join the cluster.
 
@@ -195,6 +197,7 @@ async def start_role(
         client_address: The previous incarnation's client address, optionally followed by a space and its MQTT address.
             If empty, the configured ports are used.
         created: Receives the shell before the saved data is loaded, which waits while the store is unavailable.
+        handover: The slices that share this event loop, if there are any.
 
     Returns:
         The shell, the role, and the client address, which is "" except for connection points.
@@ -224,6 +227,7 @@ async def start_role(
         client_address=_client_port(peer.slot, config, client_address) if serves_clients else None,
         certificate_files=CertificateFiles(tls, configured=tls_of) if serves_clients and tls is not None else None,
         measures=measures,
+        handover=handover,
     )
     created(shell)
     shell.clients.gathering.wait_ms = config.flow.gather_ms
