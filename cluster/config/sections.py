@@ -61,7 +61,7 @@ SHARED_PORT_PING_MS = 750
 
 
 class Layers(Settings, frozen=True):
-    """The initial number of slices (processes) in each layer. A scaling policy keeps them within its own limits.
+    """The initial number of slices in each layer. A scaling policy keeps them within its own limits.
 
     connection_points: Slices that clients connect to.
     access_points: Slices that route subscriptions and publications to the matchers.
@@ -80,6 +80,24 @@ class Layers(Settings, frozen=True):
     @property
     def slices(self) -> int:
         return self.connection_points + self.access_points + self.matchers * self.matcher_copies + self.exit_points
+
+
+class ProcessSettings(Settings, frozen=True):
+    """Whether the slices share one process, which is cheaper, or run in separate ones, which use more cores.
+
+    placement: `auto` starts the slices in one process, splits them when it stays busy, and merges them again when they
+    stay quiet. With a size above 1 in `layers`, `ray.address` or `store.url`, it is the same as `separate`, which gives
+    each slice its own process. `shared` keeps all slices in one process.
+    busy_cores: The shared process is busy while it uses at least this much of one core. Separate processes are quiet
+    while they use less than half of this in total.
+    split_after_s: How long the shared process must be busy before it is split.
+    merge_after_s: How long the separate processes must be quiet before they are merged.
+    """
+
+    placement: Literal["auto", "shared", "separate"] = "auto"
+    busy_cores: Annotated[float, Meta(gt=0, le=1)] = 0.8
+    split_after_s: Annotated[float, Meta(gt=0, le=86_400)] = 5.0
+    merge_after_s: Annotated[float, Meta(gt=0, le=366 * 86_400)] = 600.0
 
 
 class ClientLimits(Settings, frozen=True):
@@ -461,6 +479,14 @@ class Config(Settings, frozen=True):
     ngsi: NgsiSettings = NgsiSettings()
     log: LogSettings = LogSettings()
     pipeline: PipelineSettings | None = None
+    processes: ProcessSettings = ProcessSettings()
+
+    @property
+    def starts_shared(self) -> bool:
+        """Whether the slices of a new cluster start in one process."""
+        if self.processes.placement != "auto":
+            return self.processes.placement == "shared"
+        return self.layers == Layers() and self.ray.address is None and self.store.url is None
 
     @property
     def mqtt_listeners(self) -> dict[str, MqttListener]:

@@ -120,6 +120,7 @@ class Coordinator:
         cold: Whether the whole cluster was stopped, so that no slice is running.
         awaits_users: Whether to refuse clients until an operator request supplies the user list.
         awaited: The receivers that the launcher runs (`start_gate.py`). None at a takeover.
+        can_share: Whether the supervisor obeys `Spawn.process`. Otherwise the section `processes` is ignored.
     """
 
     def __init__(
@@ -131,6 +132,7 @@ class Coordinator:
         cold: bool = False,
         awaits_users: bool = False,
         awaited: Collection[str] | None = None,
+        can_share: bool = False,
     ) -> None:
         shared = self._shared = SharedState(config, stored or StoredState())
         self._stores_all_in = config.output.path if config.output.all else None

@@ -72,6 +72,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """Changes when the cluster keeps its id but loses retained publications, as in a restore from a backup."""
     definers: dict[str, str] = {}
     """The `User.identity` of each user who has defined a condition, by name."""
+    processes: dict[int, str] = {}
+    """The `Spawn.process` of each slice that has one, by incarnation."""
 
     def note_output(self, path: str | None, now_us: int) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""
@@ -123,6 +125,10 @@ class Operation(msgspec.Struct):
     """The slots of each layer when the scaling operation started."""
     copies: int = 1
     former_copies: int = 1
+    placement: str | None = None
+    """`split` or `merge` if the coordinator has started the operation to move slices between processes."""
+    cause: str | None = None
+    """Why the coordinator has started a split or merge."""
 
 
 def encode_state(stored: StoredState) -> bytes:

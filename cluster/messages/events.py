@@ -120,7 +120,7 @@ class Flushed(NamedTuple):
 
 
 class Died(NamedTuple):
-    """The supervisor saw a broker process exit. `reason` is human-readable."""
+    """The supervisor saw a slice's process exit. It reports this for each slice of a shared process."""
 
     peer: Peer
     incarnation: int

@@ -125,17 +125,26 @@ class Spawn(NamedTuple):
     """
     node: str = ""
     """The id of the Ray node on which the process must run. Empty leaves the choice to Ray."""
+    process: str = ""
+    """The name of the process that hosts the slice, or "" for a process that no other slice will share.
+
+    The first Spawn with a name starts the process, and later ones add slices to it. A name is never used for a second
+    process: if the process has ended, the start fails.
+    """
 
 
 class Stop(NamedTuple):
-    """Stop this broker process, if it is running."""
+    """Stop this slice, if it is running. A shared process ends with its last slice."""
 
     peer: Peer
     incarnation: int
 
 
 class Kill(NamedTuple):
-    """Kill an unresponsive broker process, which may already be dead."""
+    """Kill the process of an unresponsive slice, which may already be dead.
+
+    A shared process gets one Kill, followed by a Stop for each of its other slices.
+    """
 
     peer: Peer
     incarnation: int
